@@ -91,8 +91,9 @@ async fn scan_verdict(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let mut verdict = node.admission.scan_verdict(awaited).await?;
     if verdict.pending {
         let mut heard = last_report(&node).await;
-        // Those may be the images of other teams.
-        heard.iter_mut().for_each(|heard| heard.contact.unreachable.clear());
+        // The failures in other repositories may be those of other teams.
+        let prefix = format!("{}@", image.repository.name());
+        heard.iter_mut().for_each(|heard| heard.contact.unreachable.retain(|failure| failure.starts_with(&prefix)));
         let settings = &node.admission.image_rules().await?.scanning;
         let problem = scanner_problem(heard.as_ref(), Duration::MAX, settings, node.consensus.now_ms());
         verdict.warnings.extend(problem.map(|problem| problem.message));

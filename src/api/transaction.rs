@@ -156,7 +156,7 @@ async fn change_in_order(
             let mut operations = Vec::from_iter(changes.iter().map(operation));
             operations.swap(0, number);
             notes.set(operations);
-            let message = format!("{} may not {needed} {repository}", client.name());
+            let message = client.refusal(needed, Some(repository));
             return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message).in_change(number as u32));
         }
         if digest.is_some() && restore.is_none() {

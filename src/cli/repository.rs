@@ -298,7 +298,11 @@ async fn is_follower(node: &Node) -> anyhow::Result<bool> {
 
 fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {
     let more = if erases { " and their history, for good" } else { "" };
-    ensure!(std::io::stdin().is_terminal(), "Use --yes to delete {name} with all its images{more}");
+    ensure!(
+        std::io::stdin().is_terminal(),
+        "Nothing was deleted, because this needs a confirmation, and there is no terminal to ask in: add --yes to delete {name} \
+         with all its images{more}"
+    );
     prompt(format_args!("This deletes {name} with all its images{more}. Type its name to confirm:"));
     let mut typed = String::new();
     std::io::stdin().read_line(&mut typed)?;

@@ -33,7 +33,8 @@ pub(crate) struct WrittenException {
     #[serde(default, deserialize_with = "list")]
     namespaces: Option<Vec<String>>,
     /// For the requirement `scanned`: the ids of the vulnerabilities that are accepted, or `no-packages`,
-    /// `unknown-distribution` or `scan-failed`. The rest of the rule still applies. This needs `images`, `reason` and `until`.
+    /// `unknown-distribution`, `end-of-life` or `scan-failed`. The rest of the rule still applies. This needs `images`, `reason` and
+    /// `until`.
     #[cfg_attr(test, schema(min_items = 1))]
     #[serde(default, deserialize_with = "list")]
     findings: Option<Vec<String>>,

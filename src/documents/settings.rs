@@ -55,7 +55,7 @@ pub(crate) struct Settings {
     #[serde(deserialize_with = "or_empty")]
     #[cfg_attr(test, schema(default = json!([])))]
     collect_untagged: Vec<Untagged>,
-    /// How long to keep changes, earlier versions of tags, and deleted manifests that had a tag.
+    /// How long to keep changes, earlier versions of tags, and deleted images.
     #[serde(deserialize_with = "duration::deserialize")]
     #[cfg_attr(test, schema(value_type = stand_ins::DurationText))]
     #[cfg_attr(test, schema(default = json!(crate::values::timestamp::duration(Settings::default().history))))]

@@ -356,10 +356,14 @@ impl From<Refusal> for HttpError {
             Refusal::BlobUnknown => Self::not_found(Code::BlobUnknown, message),
             Refusal::ContentMissing(digests) => content_missing(&digests),
             Refusal::ConditionFailed { current, .. } => condition_failed(message, current),
-            Refusal::TagImmutable { .. }
-            | Refusal::Followed { .. }
-            | Refusal::DocumentCopied { .. }
-            | Refusal::Blocked { .. } => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
+            Refusal::TagImmutable { .. } => {
+                let message =
+                    format!("{message}: it cannot be moved or deleted, so push a new image under another tag");
+                Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
+            }
+            Refusal::Followed { .. } | Refusal::DocumentCopied { .. } | Refusal::Blocked { .. } => {
+                Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
+            }
             Refusal::MediaTypeDiffers { .. } => Self::bad_request(Code::ManifestInvalid, message),
             Refusal::DocumentUnknown { .. } => Self::not_found(Code::Unsupported, message),
             Refusal::DocumentChanged { .. } | Refusal::RepositoryChanged | Refusal::NotNew => {
@@ -390,9 +394,9 @@ impl From<Refusal> for HttpError {
                 let needed = ByteSize(needed_bytes);
                 let name = Quota::in_words(&repositories);
                 let message = format!(
-                    "this needs {needed}, but only {left} of the quota for {name} ({limit}) are left. Delete images, not \
-                     only their tags, or ask an administrator. Up to {limit} of deleted images are not counted, and \
-                     unfinished pushes count for an hour"
+                    "this needs {needed}, but only {left} of the quota for {name} ({limit}) are left. Have images \
+                     deleted, not only their tags, which needs the permission manage, or ask an administrator for more. Up to \
+                     {limit} of deleted images are not counted, and unfinished pushes count for an hour"
                 );
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
                 Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)

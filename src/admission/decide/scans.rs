@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::documents::exception::Exception;
-use crate::documents::scan_limit::ScanLimit;
+use crate::documents::scan_limit::{SCAN_FAILED, ScanLimit};
 use crate::documents::scanner::ScanSettings;
 use crate::trust::scanning::findings::{self, DatedFinding};
 use crate::trust::scanning::stored::ScanTarget;
@@ -115,7 +115,8 @@ impl ScanCheck<'_> {
             found.push(ScanObjection::new(ScanConsequence::Warning, "scan outdated", gap));
             return found;
         };
-        if self.accepts([flaw]) {
+        // An image that runs by an exception for its failed scan must not be denied because the next scan gets further.
+        if self.accepts([flaw]) || (result.has_failed && self.accepts([SCAN_FAILED])) {
             return found;
         }
         let scan = result.best.scan;
@@ -193,4 +194,37 @@ fn named(all: &[&DatedFinding]) -> String {
         names.push(format!("{rest} {what} that `flotilla inspect IMAGE --findings` lists"));
     }
     names.join(", and ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::documents::policy::Policy;
+    use crate::trust::scanning::summary::ScanHead;
+
+    #[test]
+    fn an_exception_for_a_failed_scan_outlasts_it_but_accepts_no_other_image() {
+        let text = "{kind: policy, name: a, mode: enforce, default: approve, rules: [{images: ['**'], \
+                    verb: {require: {scanned: {deny: critical}}}, \
+                    except: [{findings: [scan-failed], images: ['**'], reason: large, until: 2099-01-01}]}]}";
+        let policy = Policy::parse(text, 1).unwrap();
+        let exceptions = policy.rules[0].exceptions.iter().collect();
+        let settings = ScanSettings::default();
+        let check = ScanCheck { limit: ScanLimit::default(), exceptions, settings: &settings, now_ms: 10 };
+        let is_accepted = |outcomes: &[ScanOutcome]| {
+            let scans = outcomes.iter().zip(1..).map(|(outcome, time_ms)| ScanSummary {
+                scan: ScanHead::first(*outcome, time_ms, time_ms),
+                reason: String::new(),
+                blames_image: true,
+                findings: Vec::new(),
+                report: None,
+                dated_by: [].into(),
+            });
+            check.to_platform(ScanResult::of(scans.map(Arc::new).collect()).as_ref()).is_empty()
+        };
+        assert!(is_accepted(&[ScanOutcome::Failed, ScanOutcome::EndOfLife]));
+        assert!(!is_accepted(&[ScanOutcome::EndOfLife]));
+    }
 }

@@ -14,6 +14,7 @@ use crate::documents::parse_stored;
 use crate::http::error::HttpError;
 use crate::kubernetes::survey::{Survey, Usage, WebhookReach};
 use crate::node::Node;
+use crate::node::scanning::enforcement::NoWebhook;
 
 /// The most pods that a plan names.
 const PODS_MAX: usize = 100;
@@ -65,6 +66,9 @@ impl BlockPlan {
         let is_stopped = |digest: Option<Digest>| digest.is_none_or(|digest| self.stops(&digest));
         self.pods = users.iter().flat_map(|(_, usage)| usage.pod_names(is_stopped)).take(PODS_MAX).collect();
         self.pods_not_stopped = unchecked(node, cluster, &users).or(self.pods_not_stopped.take());
+        if matches!(cluster, KubernetesState::Unknown) && self.pods_not_stopped.is_none() {
+            self.pods_not_stopped = NoWebhook::find(node).await.map(|lack| lack.reason().to_owned());
+        }
         let KubernetesState::Listed(survey) = cluster else { return };
         if node.config.admission.listen.is_none() {
             return;

@@ -53,7 +53,7 @@ const ATTEMPTS: usize = 5;
 /// For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, unless it is Amazon's,
 /// AWS_ENDPOINT_URL.
 ///
-/// Exit status: 0 if the export is complete, 3 if the registry has lost some images or its quorum, 1 or 4 if it failed.
+/// Exit status: 0 if the export is complete, 3 if images are lost or withheld or there is no quorum, 1 or 4 if it failed.
 ///
 /// Example: `flotilla export --everything /mnt/backup`
 #[derive(Debug, clap::Args)]
@@ -339,6 +339,7 @@ impl Export {
             origin.insert(STALE.to_owned(), "true".to_owned());
         }
         let revision = listing.revision;
+        let has_withheld = listing.has_withheld;
         let blobs = listing.blobs.len() - lost_blobs.len();
         let lost = listing.lost.iter().map(|(_, digest)| *digest).chain(lost_blobs).collect::<HashSet<_>>().len();
         // An import changes a tag only if it points at an image of an earlier export.
@@ -370,7 +371,7 @@ impl Export {
             complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
         }
         // The chart's job relies on this status: it does not retry such an export.
-        Ok(success_if_complete(!is_stale && lost == 0))
+        Ok(success_if_complete(!is_stale && lost == 0 && !has_withheld))
     }
 }
 

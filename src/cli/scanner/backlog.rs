@@ -17,6 +17,9 @@ const RETRY_PAUSES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs
 const FAILURES_MAX: usize = 20;
 const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(20 * 60);
 
+/// For how long a scan that has met a limit is reported. By then, a round has repeated it.
+const LIMIT_REPORTED_FOR: Duration = Duration::from_secs(90 * 60);
+
 /// The most urgent comes last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum JobUrgency {
@@ -50,6 +53,8 @@ pub(super) struct ScanBacklog {
     /// The manifests that are being scanned.
     active: BTreeSet<Digest>,
     failures: BTreeMap<ScanJob, (Instant, String)>,
+    /// The jobs whose last scan has met a limit of the scanner, with the reasons.
+    limited: BTreeMap<ScanJob, (Instant, String)>,
 }
 
 impl ScanBacklog {
@@ -101,6 +106,16 @@ impl ScanBacklog {
         }
     }
 
+    /// Notes that a scan was stored, with the reason if it has met a limit of the scanner.
+    pub(super) fn note_scan(&mut self, scanned: &ScanJob, limit: Option<String>) {
+        self.limited.retain(|job, (at, _)| job.digest != scanned.digest && at.elapsed() < LIMIT_REPORTED_FOR);
+        if let Some(reason) = limit
+            && self.limited.len() < FAILURES_MAX
+        {
+            self.limited.insert(scanned.clone(), (Instant::now(), reason));
+        }
+    }
+
     /// Lets the jobs that have failed begin again, for example because a missing database has arrived.
     pub(super) fn end_pauses(&mut self) {
         let now = Instant::now();
@@ -121,6 +136,8 @@ impl ScanBacklog {
     pub(super) fn report(&self) -> ScannerReport {
         let new = self.waiting.values().filter(|it| it.urgency != JobUrgency::Round);
         let failures = self.failures.iter().filter(|(_, (at, _))| at.elapsed() < FAILURE_REPORTED_FOR);
+        let limited = self.limited.iter().filter(|(_, (at, _))| at.elapsed() < LIMIT_REPORTED_FOR);
+        let failures = failures.chain(limited).take(FAILURES_MAX);
         ScannerReport {
             waiting: (self.waiting.len() + self.active.len()) as u64,
             longest_wait_seconds: new.map(|it| it.since.elapsed().as_secs()).max().unwrap_or_default(),
@@ -138,6 +155,18 @@ mod tests {
 
     fn job(name: &str) -> Vec<ScanJob> {
         vec![ScanJob { repository: name.parse().unwrap(), digest: Digest::of(Algorithm::Sha256, name.as_bytes()) }]
+    }
+
+    #[test]
+    fn a_scan_that_has_met_a_limit_is_reported_until_one_succeeds() {
+        let mut backlog = ScanBacklog::default();
+        backlog.add(job("app"), JobUrgency::Awaited);
+        let begun = backlog.begin(ScanLane::Any).unwrap();
+        backlog.note_scan(&begun.job, Some("Trivy was killed".to_owned()));
+        backlog.end(begun.clone(), None);
+        assert!(backlog.report().unreachable[0].ends_with("Trivy was killed"));
+        backlog.note_scan(&begun.job, None);
+        assert!(backlog.report().unreachable.is_empty());
     }
 
     #[test]

@@ -283,6 +283,8 @@ impl RunningScanner<'_> {
                 backlog.put(ended.clone());
             }
             Ok(JobResult::Stored(summary)) => {
+                let limit = if summary.is_about_image() { None } else { Some(summary.reason.clone()) };
+                backlog.note_scan(&ended.job, limit);
                 let [critical, high] = [DeniedSeverity::Critical, DeniedSeverity::High]
                     .map(|severity| findings::count(summary.findings.iter().filter(|it| it.severity == severity)));
                 let counts = format!("{critical} critical, {high} high");

@@ -126,7 +126,8 @@ impl TrivyFailure {
     fn is_in_analysis(&self) -> bool {
         let has = |words: &str| self.log.contains(words);
         has("failed analysis")
-            && !["panic: ", "Java DB", "no space left on device", "context canceled"].into_iter().any(has)
+            && !["panic: ", "Java DB", "context canceled"].into_iter().any(has)
+            && evidence::machine_error(&self.log).is_none()
     }
 }
 
@@ -191,7 +192,12 @@ impl ServeTrivy {
         let mut command = self.command();
         command.args(["image", "--disable-telemetry", "--skip-version-check", "--timeout=24h"]);
         command.args(options).arg("--cache-dir").arg(folder).current_dir(folder).env("TMPDIR", folder);
-        let status = command.stderr(log.try_clone()?).status().await.context("cannot start Trivy")?;
+        // The log is evidence, and on a full disk Trivy would drop lines of it silently.
+        let mut trivy = command.stderr(Stdio::piped()).spawn().context("cannot start Trivy")?;
+        let mut lines = trivy.stderr.take().expect("stderr is piped");
+        let mut copy = tokio::fs::File::from_std(log.try_clone()?);
+        tokio::io::copy(&mut lines, &mut copy).await.context("cannot write Trivy's log")?;
+        let status = trivy.wait().await?;
         if status.success() {
             return Ok(Ok(()));
         }
@@ -228,12 +234,17 @@ impl ServeTrivy {
             TrivyRequest::State { key_file } => return frames.send_json(&self.state(&key_file)).await,
             TrivyRequest::Scan { media_type, database_ms, oldest_ms } => (media_type, database_ms, oldest_ms),
         };
-        let folder = WorkFolder::create(&self.work_dir())?;
-        self.link_databases(&folder.0, oldest_ms)?;
-        let layers = ScanInput::create(&folder.0).await?.receive(&mut frames, &media_type).await?;
-        let scanned = tokio::select! {
-            scanned = self.scan(&folder.0, layers, database_ms) => scanned,
-            _ = frames.receive() => bail!("it has given up on a scan"),
+        let scanned = match self.receive_image(&mut frames, &media_type, oldest_ms).await {
+            Ok((folder, layers)) => tokio::select! {
+                scanned = self.scan(&folder.0, layers, database_ms) => scanned,
+                _ = frames.receive() => bail!("it has given up on a scan"),
+            },
+            // Without a reply, the scanner would sign that the image has ended this process.
+            Err(error) => {
+                let error = error.context("cannot store an image for Trivy");
+                complain_of(&error);
+                Err(error)
+            }
         };
         let (reply, report) = match scanned {
             Ok((found, report)) => (TrivyReply::Scanned(found), report),
@@ -241,6 +252,19 @@ impl ServeTrivy {
         };
         frames.send_json(&reply).await?;
         frames.send(&report).await
+    }
+
+    /// Prepares a folder for a scan of the image that the scanner sends.
+    async fn receive_image(
+        &self,
+        frames: &mut Frames,
+        media_type: &str,
+        oldest_ms: u64,
+    ) -> anyhow::Result<(WorkFolder, Vec<LayerFile>)> {
+        let folder = WorkFolder::create(&self.work_dir())?;
+        self.link_databases(&folder.0, oldest_ms)?;
+        let layers = ScanInput::create(&folder.0).await?.receive(frames, media_type).await?;
+        Ok((folder, layers))
     }
 
     fn state(&self, key_file: &Path) -> TrivyState {

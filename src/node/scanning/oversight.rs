@@ -236,7 +236,8 @@ pub(crate) fn scanner_problem(
         ));
     };
     if let Some(flaw) = database_flaw(settings, database_ms, now_ms) {
-        return Some(stopped(&format!("the scanner signs nothing, because {flaw}"), "Let Trivy update its database"));
+        let remedy = "Let Trivy update its database, or provide a newer one";
+        return Some(stopped(&format!("the scanner signs nothing, because {flaw}"), remedy));
     }
     if let Some(trouble) = trouble {
         return behind(format!("the scanner is in trouble: {trouble}"));

@@ -257,6 +257,8 @@ pub(crate) struct ScanResult {
     pub(crate) latest: Arc<ScanSummary>,
     /// What the scans after `best` add up to, apart from those that have met a limit of the scanner.
     later: Option<Box<Self>>,
+    /// Whether any of the scans has failed.
+    pub(crate) has_failed: bool,
 }
 
 /// The newest of the scans that tell most, with the dates of the earlier ones. They are sorted by their recency.
@@ -290,7 +292,8 @@ impl ScanResult {
         if let Some(later) = &later {
             Arc::make_mut(&mut best).add_later(&later.best);
         }
-        Some(Self { best, latest, later })
+        let has_failed = scans.iter().any(|it| it.scan.outcome == ScanOutcome::Failed);
+        Some(Self { best, latest, later, has_failed })
     }
 
     /// The name of the flaw that the image has got after a complete scan, and since when it has had that. Like a later finding,

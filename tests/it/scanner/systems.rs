@@ -1,7 +1,8 @@
 //! What the real Trivy makes of each kind of image. Run these tests to check a new version of Trivy.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -330,6 +331,26 @@ fn without_a_whole_java_index_nothing_is_signed_for_jar_files() -> Result<()> {
         database::write_java_index(&scanner.path(""), SystemTime::now())?;
         denies(cluster, "java", CVE).await?;
         ensure!(succeeds(cluster, &["scanner", "status"]).await?.contains("Its Java index is from"));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_image_that_cannot_be_stored_for_trivy_is_not_taken_for_a_crash() -> Result<()> {
+    on_policy(async |cluster, _| {
+        let scanner = Scanner::new(&[OPENSSL], &[])?;
+        drop(scanner.start(cluster).await?);
+        fs::rename(scanner.path("flotilla-work"), scanner.path("moved"))?;
+        fs::write(scanner.path("flotilla-work"), "no folder")?;
+        let request = json!({"Scan": {"media_type": OCI_MANIFEST, "database_ms": 0, "oldest_ms": 0}}).to_string();
+        let mut socket = UnixStream::connect(scanner.path("socket"))?;
+        socket.write_all(&(request.len() as u32).to_be_bytes())?;
+        socket.write_all(request.as_bytes())?;
+        let mut reply = Vec::new();
+        socket.read_to_end(&mut reply)?;
+        let reply = String::from_utf8_lossy(&reply);
+        ensure!(reply.contains("Unavailable") && reply.contains("cannot store an image"), "{reply}");
         Ok(())
     })
 }

@@ -38,6 +38,8 @@ pub(super) struct Listing {
     pub(super) is_torn: bool,
     /// Manifests that neither a node nor the archive has.
     pub(super) lost: BTreeSet<ImageKey>,
+    /// Whether blocked images are left out, because the user may not read them.
+    pub(super) has_withheld: bool,
     /// The documents that block some of the manifests.
     pub(super) blocks: BTreeSet<String>,
     /// The position of each manifest in `manifests`, and what it names that is no blob of its repository.
@@ -73,6 +75,7 @@ impl Listing {
             listing.revision = page.revision;
             tags.extend(page.tags);
             listing.blocks.extend(page.blocks);
+            listing.has_withheld |= !page.withheld.is_empty();
             if target.is_some() {
                 for name in &page.withheld {
                     complain(format_args!(

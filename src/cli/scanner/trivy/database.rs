@@ -75,6 +75,13 @@ pub(super) struct TrivyDatabase {
     buckets: Vec<String>,
 }
 
+/// A download is older than the database in use, for example because its mirror was restored from a backup.
+#[derive(Debug, thiserror::Error)]
+#[error("what has arrived is from {}, and older than the one in use", timestamp::to_second(self.built_ms / 1000))]
+pub(super) struct OlderDatabase {
+    built_ms: u64,
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct DatabaseMetadata {
@@ -104,8 +111,15 @@ impl TrivyDatabase {
 
     /// Moves a downloaded database into place. Its date comes last, so that no scan claims a newer one than it had.
     pub(super) fn install(downloaded: &Path, cache_dir: &Path, kind: DatabaseKind) -> anyhow::Result<()> {
-        Self::read(downloaded, kind)
+        let arrived = Self::read(downloaded, kind)
             .map_err(|error| anyhow!("what has arrived is not usable: {}", error.root_cause()))?;
+        // One that is dated in the future must stay replaceable.
+        if let Ok(current) = Self::read(cache_dir, kind)
+            && arrived.built_ms < current.built_ms
+            && current.built_ms <= timestamp::now_ms()
+        {
+            return Err(OlderDatabase { built_ms: arrived.built_ms }.into());
+        }
         let [from, to] = [downloaded, cache_dir].map(|directory| directory.join(kind.folder()));
         fs::create_dir_all(&to)?;
         for name in [kind.file(), METADATA] {
@@ -178,4 +192,34 @@ fn bucket_names(file: &File) -> anyhow::Result<Vec<String>> {
         }
     }
     Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn java_index(year: u32) -> TempDir {
+        let cache_dir = tempfile::tempdir().unwrap();
+        let folder = cache_dir.path().join(DatabaseKind::Java.folder());
+        let time = format!("{year}-01-01T00:00:00Z");
+        fs::create_dir(&folder).unwrap();
+        fs::write(folder.join(METADATA), serde_json::json!({"UpdatedAt": time, "NextUpdate": time}).to_string())
+            .unwrap();
+        fs::write(folder.join(DatabaseKind::Java.file()), [b"SQLite format 3\0".as_slice(), &[0; 16]].concat())
+            .unwrap();
+        cache_dir
+    }
+
+    #[test]
+    fn an_older_download_only_replaces_a_database_that_is_dated_in_the_future() {
+        let install = |arrived, current| {
+            TrivyDatabase::install(java_index(arrived).path(), java_index(current).path(), DatabaseKind::Java)
+        };
+        assert!(install(2020, 2021).unwrap_err().is::<OlderDatabase>());
+        install(2021, 2021).unwrap();
+        install(2022, 2021).unwrap();
+        install(2020, 2099).unwrap();
+    }
 }

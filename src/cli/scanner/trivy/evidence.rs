@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 
 use super::database::TrivyDatabase;
 use super::layers::LayerFile;
@@ -21,6 +21,22 @@ const RED_HAT_RELEASES: [&str; 4] = ["6", "7", "8", "9"];
 /// Up to this release, Trivy has separate advisories for Ubuntu's extended maintenance.
 const LAST_EXTENDED_UBUNTU: &str = "20.04";
 
+/// The errors that the machine causes, and no image. For some files, such as a JAR file within another one, Trivy only logs them
+/// and continues without the file.
+const MACHINE_ERRORS: [&str; 6] = [
+    "no space left on device",
+    "disk quota exceeded",
+    "input/output error",
+    "read-only file system",
+    "too many open files",
+    "cannot allocate memory",
+];
+
+/// The error of the machine that a part of Trivy's log names.
+pub(super) fn machine_error(log: &str) -> Option<&'static str> {
+    MACHINE_ERRORS.into_iter().find(|error| log.contains(error))
+}
+
 /// What Trivy has left behind after a scan.
 pub(super) struct ScanEvidence<'a> {
     pub(super) report: &'a TrivyReport,
@@ -33,10 +49,13 @@ impl ScanEvidence<'_> {
     /// The outcome, and why it is not complete. Does blocking I/O.
     ///
     /// # Errors
-    /// A database is damaged.
+    /// A database is damaged, or the machine has kept Trivy from reading a file.
     pub(super) fn outcome(&self) -> anyhow::Result<(ScanOutcome, String)> {
         let metadata = &self.report.metadata;
         let log = TrivyLog::read(self.log, metadata.os.as_ref().map_or("", |os| &os.family))?;
+        if let Some(error) = log.machine_error {
+            bail!("Trivy has skipped a file: {error}");
+        }
         ensure!(!log.has_damaged_index, "Trivy's Java index is damaged: replace it");
         ensure!(!log.has_damaged_database, "Trivy's database is damaged: replace it");
         if let Some(reason) = self.unread_layer() {
@@ -130,6 +149,7 @@ struct TrivyLog {
     /// Trivy then leaves out a JAR file, or the severity of a finding.
     has_damaged_index: bool,
     has_damaged_database: bool,
+    machine_error: Option<&'static str>,
 }
 
 impl TrivyLog {
@@ -149,6 +169,7 @@ impl TrivyLog {
         let values = fields.next().unwrap_or_default();
         let value =
             |name: &str| values.split_once(&format!("{name}=\""))?.1.split('"').next().filter(|it| !it.is_empty());
+        self.machine_error = self.machine_error.or(machine_error(line));
         self.has_damaged_index |= line.contains("failed to search by ");
         self.has_damaged_database |= message.contains("vulnerability details") && values.contains("unmarshal");
         self.is_unlisted |= message.ends_with("is not on the EOL list");
@@ -182,5 +203,19 @@ impl TrivyLog {
             },
             _ => return None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_skipped_on_a_full_disk_is_noticed() {
+        let mut log = TrivyLog::default();
+        let cause = "file copy error: write /tmp/jar-inner-1: no space left on device";
+        log.note(&format!("time\tDEBUG\t[jar] Failed to parse\tfile=\"lib/log.jar\" err=\"{cause}\""), "[alpine] ");
+        log.note("time\tINFO\tDetected OS", "[alpine] ");
+        assert_eq!(log.machine_error, Some("no space left on device"));
     }
 }

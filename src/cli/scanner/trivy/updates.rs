@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::database::{DatabaseKind, TrivyDatabase};
+use super::database::{DatabaseKind, OlderDatabase, TrivyDatabase};
 use super::{ServeTrivy, WorkFolder};
 use crate::cli::output::{complain, progress};
 use crate::process::blocking::blocking;
@@ -32,6 +32,9 @@ impl ServeTrivy {
                 let text = format!("cannot download Trivy's {kind}: {error:#}");
                 complain(&text);
                 self.download_errors.borrow_mut().insert(kind, text);
+                if error.is::<OlderDatabase>() {
+                    pause = DOWNLOAD_PAUSE;
+                }
             } else {
                 progress(format_args!("Downloaded Trivy's {kind}."));
                 self.download_errors.borrow_mut().remove(&kind);
