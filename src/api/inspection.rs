@@ -82,8 +82,7 @@ pub(crate) struct DescribedTag {
     pub(crate) signature: String,
     pub(crate) is_blocked: bool,
     /// About how often its image was pulled in the last 30 days, by any name.
-    #[serde(default)]
-    pub(crate) pulls: Option<u64>,
+    pub(crate) pulls: u64,
     /// When its image was last pulled, in RFC 3339 format; null if no pull is recorded.
     #[serde(default)]
     pub(crate) last_pulled: Option<String>,

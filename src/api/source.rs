@@ -80,6 +80,16 @@ pub(crate) fn configure(routes: &mut impl Routes) {
 ///
 /// This needs a quorum, because a node that is cut off must not look up to date.
 async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerRequest, HttpError> {
+    let checked = check_request_at_any_level(node, request).await?;
+    if checked.offer.level < level::FLOOR { Err(too_old()) } else { Ok(checked) }
+}
+
+fn too_old() -> HttpError {
+    HttpError::conflict(format!("the site that asks {TOO_OLD}"))
+}
+
+/// As [`check_request`], but the follower may be too old for replication.
+async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Result<FollowerRequest, HttpError> {
     let web::Query(asked) = web::Query::<FollowerQuery>::from_query(request.query_string()).map_err(refused)?;
     let patterns = Vec::from_iter(asked.repositories.split(',').map(str::to_owned));
     let scope = scope(&patterns).map_err(refused)?;
@@ -92,9 +102,6 @@ async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerReq
     }
 
     node.consensus.read_barrier().await?;
-    let Some(level) = asked.level.filter(|level| *level >= level::FLOOR) else {
-        return Err(HttpError::conflict(format!("the replica site {TOO_OLD}")));
-    };
     let restore = registry.restore()?;
     if restore.is_rehearsal {
         return Err(HttpError::unavailable("it is the rehearsal of a restore, so no site may follow it"));
@@ -109,7 +116,7 @@ async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerReq
         upstreams: node.documents.upstreams(),
         scope,
         has_accounts: asked.accounts,
-        level: level.min(node.consensus.level()),
+        level: asked.level.unwrap_or(0).min(node.consensus.level()),
     };
 
     let applied = node.consensus.applied_index();
@@ -180,12 +187,15 @@ pub(super) async fn json_body<T: DeserializeOwned + Send + 'static>(
 #[cfg_attr(test, utoipa::path(params(FollowerQuery), responses((status = 200, body = SiteInfo))))]
 #[get("/api/v1/source/site")]
 async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SiteInfo>, HttpError> {
-    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
-    if asked.lag.is_some() {
+    let FollowerRequest { offer, asked } = check_request_at_any_level(&node, &request).await?;
+    let is_too_old = offer.level < level::FLOOR;
+    if asked.lag.is_some() && !is_too_old {
         record_contact(&node, &request, &offer, &asked)?;
     }
     let revision = node.consensus.applied_index();
-    blocking_http(move || offer.site(&asked, revision).map(web::Json)).await
+    let site = blocking_http(move || offer.site(&asked, revision)).await?;
+    // A site that is too old must still learn of a take-over, or both would take pushes.
+    if is_too_old && !site.claims_lead() { Err(too_old()) } else { Ok(web::Json(site)) }
 }
 
 /// For followers: waits up to five seconds for the changes after a position. Without `documents`, it does not wait.

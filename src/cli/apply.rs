@@ -21,6 +21,7 @@ use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without}
 use super::teams::{self, TeamOwner};
 use super::{confirm, input, retention};
 use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, DocumentVersions, ListedVersion};
+use crate::api::secret_files::SecretFiles;
 use crate::api::status::ClusterStatus;
 use crate::documents::account::is_account;
 use crate::documents::source::{DocumentSource, has_source, is_empty_list, listed, source_in, without_source};
@@ -274,6 +275,7 @@ impl Apply {
             if let Some(flaw) = &document.flaw {
                 ensure!(self.was_in_force(document).await?, "{flaw}");
             }
+            self.check_no_secret(document).await?;
         }
 
         let mut is_asked = false;
@@ -492,6 +494,32 @@ impl Apply {
                 listed(&kept, LISTED_MAX)
             ));
         }
+    }
+
+    /// Refuses a secret in place of the name of its file. The node would, too, but a dry run does not get that far.
+    async fn check_no_secret(&self, document: &Document) -> anyhow::Result<()> {
+        for named in document.references.files.iter().filter(|named| named.may_be_secret()) {
+            let exists = match named.folder() {
+                Some(folder) => self.has_secret_file(&format!("{folder}/{}", named.name)).await?,
+                // No node lists its environment.
+                None => None,
+            };
+            let is_accepted = exists.unwrap_or(!named.is_known_token()) || self.was_in_force(document).await?;
+            ensure!(is_accepted, "{}: {}", document.name, named.secret_refusal());
+        }
+        Ok(())
+    }
+
+    /// Whether the node has a file in `secrets_dir`; `None` if it cannot say.
+    async fn has_secret_file(&self, path: &str) -> anyhow::Result<Option<bool>> {
+        let limited = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT);
+        let response = self.node.open(Method::GET, "/api/v1/secret-files", limited).await?;
+        // A node may read files in a directory that it cannot list.
+        if response.status() == StatusCode::CONFLICT {
+            return Ok(None);
+        }
+        let SecretFiles { files } = api::accepted(response).await?.json().await?;
+        Ok(Some(files.iter().any(|file| file == path)))
     }
 
     async fn was_in_force(&self, document: &Document) -> anyhow::Result<bool> {

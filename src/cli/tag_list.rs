@@ -127,7 +127,7 @@ impl List {
             for DescribedTag { tag, digest, bytes, pushed, pushed_by, signature, is_blocked, pulls, .. } in &all.tags {
                 let size = bytes.map_or("-".to_owned(), |bytes| ByteSize(bytes).to_string());
                 let by = if pushed_by.is_empty() { "-" } else { pushed_by };
-                let pulls = pulls.map_or("-".to_owned(), |pulls| pulls.to_string());
+                let pulls = pulls.to_string();
                 let note = if *is_blocked { "blocked" } else { "" };
                 table.add_row([&**tag, &ShortDigest::text_of(digest), &size, pushed, by, &pulls, signature, note]);
             }

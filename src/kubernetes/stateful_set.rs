@@ -140,14 +140,14 @@ impl Installation {
     }
 }
 
-/// Treats an object that this account may not read as missing, and logs that once. Older charts do not let it read claims.
+/// Treats an object that this account may not read as missing, and logs that once.
 fn if_allowed<T>(found: kube::Result<Option<T>>, kind: &str, warned: &Once) -> kube::Result<Option<T>> {
     match found {
         Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403) => {
             warned.call_once(|| {
                 tracing::warn!(
                     reason = refused.message,
-                    "this node may not read its {kind}, so it may not know the size of its volume: upgrade the chart, or \
+                    "this node may not read its {kind}, so it may not know the size of its volume: \
                      allow its ServiceAccount to get the {kind}"
                 );
             });

@@ -123,6 +123,7 @@ impl Auditing {
             let offer = blocking(move || log.changes().offer(&held)).await??;
             held = match self.peers.offer_changes(&member, &offer).await {
                 Ok(held) => held,
+                // That node runs without logins, so it has no audit log.
                 Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
                     return Ok(blocking(move || self.log.note_not_recording(&member.record.name)).await??);
                 }

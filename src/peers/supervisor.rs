@@ -14,12 +14,11 @@ use flotilla_raft::{Consensus, DocumentKind, DocumentName, Task, Tasks, WholeSta
 use flotilla_storage::StorageError;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::peers::client::{PeerClient, PeerError};
+use crate::peers::client::PeerClient;
 use crate::process::blocking::blocking;
 
 /// A node looks at the documents, and whether it leads, after each log entry: at most and at least this often.

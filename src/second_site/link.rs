@@ -158,7 +158,16 @@ impl SiteLink {
 
     /// Asks the other site to describe itself. It refuses if `position` is not part of its history.
     pub(super) async fn site(&self, position: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
-        let site: SiteInfo = self.get_json("site", position, &[]).await?;
+        self.accept(self.site_at_any_level(position).await?)
+    }
+
+    /// As [`Self::site`], but the other site may be too old for replication.
+    pub(super) async fn site_at_any_level(&self, position: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
+        self.get_json("site", position, &[]).await
+    }
+
+    /// Keeps the terms of the other site, or refuses it if it is too old.
+    pub(super) fn accept(&self, site: SiteInfo) -> Result<SiteInfo, FollowError> {
         self.remember_terms(site.cluster, &site.terms)?;
         Ok(site)
     }

@@ -124,6 +124,11 @@ impl SiteInfo {
             && self.claims().iter().all(|claim| matches!(claim.role, ClaimedRole::Leads | ClaimedRole::Joins))
     }
 
+    /// Whether a `follow` document of the described site leads for any of the repositories.
+    pub(crate) fn claims_lead(&self) -> bool {
+        self.claims().iter().any(|claim| matches!(claim.role, ClaimedRole::Leads))
+    }
+
     /// The site's own `follow` documents for the repositories.
     pub(super) fn claims(&self) -> &[Claim] {
         &self.terms.claims

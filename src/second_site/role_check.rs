@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use flotilla_raft::command::{FollowAction, FollowStart};
+use flotilla_raft::level;
 use flotilla_raft::second_site::{FollowLag, FollowRecord, FollowRole, Lead};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -75,7 +76,15 @@ impl RoleCheck {
             if self.serves_copies() {
                 self.link.set_status(&self.site.status(&self.record)?);
             }
-            let answer = self.link.site(None).await;
+            let described = self.link.site_at_any_level(None).await;
+            // The take-over of a site that is too old still counts, or both would take pushes.
+            if let Ok(other) = &described
+                && other.terms.level < level::FLOOR
+                && let Some(action @ FollowAction::Yield { .. }) = self.action_for(other)?
+            {
+                return Ok(action);
+            }
+            let answer = described.and_then(|other| self.link.accept(other));
             if let Ok(other) = &answer {
                 if let Some(action) = self.action_for(other)? {
                     return Ok(action);

@@ -146,6 +146,13 @@ mod tests {
     }
 
     #[test]
+    fn a_site_claims_the_lead_only_with_a_document_that_leads() {
+        assert!(answer(B, ClaimedRole::Leads, lead(1, true, B)).claims_lead());
+        assert!(!answer(B, ClaimedRole::Joins, Lead::default()).claims_lead());
+        assert!(!SiteInfo::default().claims_lead());
+    }
+
+    #[test]
     fn a_site_only_gives_up_the_repositories_that_were_taken_over() {
         let mut other = answer(B, ClaimedRole::Leads, lead(1, true, B));
         other.terms.claims[0].scope = scope("prod/**");

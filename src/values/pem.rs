@@ -18,7 +18,7 @@ use super::text;
 pub(crate) const SECRET_LINE: &str = "flotilla-secret:";
 
 const BEGIN: &str = "-----BEGIN ";
-const END: &str = "-----END ";
+const DASHES: &str = "-----";
 
 const CERTIFICATE: &str = "CERTIFICATE";
 const ENCRYPTED: &str = "ENCRYPTED";
@@ -71,29 +71,42 @@ pub(crate) enum InvalidPem {
     Encrypted,
 }
 
-/// Reads the block at the beginning of a text. Also returns the rest of the text.
-fn read_block(text: &str) -> Result<(pem::Pem, &str), InvalidPem> {
-    let (content, last_line) = text.split_once(END).ok_or(InvalidPem::Incomplete)?;
-    let (_, rest) = last_line.split_once("-----").ok_or(InvalidPem::Incomplete)?;
-    if content.matches(BEGIN).count() > 1 {
-        return Err(InvalidPem::Incomplete);
-    }
-    // The library takes whatever precedes an empty line for headers.
-    let words = Vec::from_iter(text[..text.len() - rest.len()].split_whitespace());
-    match pem::parse(words.join(" ")) {
-        Ok(block) if !block.contents().is_empty() => Ok((block, rest)),
-        _ if content.contains(ENCRYPTED) => Err(InvalidPem::Encrypted),
-        _ => Err(InvalidPem::Damaged),
-    }
+/// What is between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
+///
+/// The crate `pem` cannot read these: stored documents may have base64 without padding, or a damaged block that is not used.
+struct Block {
+    label: String,
+    body: String,
 }
 
-fn is_key(block: &pem::Pem) -> bool {
-    block.tag().ends_with("PRIVATE KEY")
+impl Block {
+    /// Reads a block from the text after [`BEGIN`]. Also returns the rest of the text.
+    fn read(text: &str) -> Result<(Self, &str), InvalidPem> {
+        // Otherwise, a block without an end would swallow the next one.
+        let own = text.split(BEGIN).next().unwrap_or(text);
+        let (label, after) = own.split_once(DASHES).ok_or(InvalidPem::Incomplete)?;
+        let (body, after) = after.split_once(&format!("-----END {label}-----")).ok_or(InvalidPem::Incomplete)?;
+        Ok((Self { label: label.to_owned(), body: body.to_owned() }, &text[own.len() - after.len()..]))
+    }
+
+    fn is_encrypted(&self) -> bool {
+        // Older programs write this below the first line.
+        self.label.starts_with(ENCRYPTED) || self.body.contains(ENCRYPTED)
+    }
+
+    fn is_key(&self) -> bool {
+        self.label.ends_with("PRIVATE KEY")
+    }
+
+    fn decoded(&self) -> Result<Vec<u8>, InvalidPem> {
+        let body: String = self.body.split_whitespace().collect();
+        BASE64.decode(body).ok().filter(|bytes| !bytes.is_empty()).ok_or(InvalidPem::Damaged)
+    }
 }
 
 /// The blocks of a text, and the lines outside of them.
 pub(crate) struct Pem {
-    blocks: Vec<pem::Pem>,
+    blocks: Vec<Block>,
     /// The lines that are not empty, without spaces around them, and their numbers. The first line is 1.
     pub(crate) others: Vec<(usize, String)>,
 }
@@ -111,10 +124,10 @@ impl Pem {
         while let Some(at) = rest[searched..].find(BEGIN).map(|at| searched + at) {
             searched = at + BEGIN.len();
             let before = rest[..at].trim_end_matches([' ', '\t']);
-            let found = read_block(&rest[at..]);
+            let found = Block::read(&rest[searched..]);
             // A block that is commented out, or a sentence that mentions one.
             let is_within_line = !before.is_empty() && !before.ends_with('\n');
-            if is_within_line && found.is_err() {
+            if is_within_line && !found.as_ref().is_ok_and(|(block, _)| block.decoded().is_ok()) {
                 continue;
             }
             let (block, after) = found?;
@@ -140,15 +153,15 @@ impl Pem {
 
     /// All certificates, in their order.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, InvalidPem> {
-        let found = self.blocks.iter().filter(|block| block.tag() == CERTIFICATE);
-        let found = Vec::from_iter(found.map(|block| block.contents().to_vec().into()));
+        let found = self.blocks.iter().filter(|block| block.label == CERTIFICATE);
+        let found: Vec<_> = found.map(|block| block.decoded().map(Into::into)).collect::<Result<_, _>>()?;
         match found.is_empty() {
             false => Ok(found),
             true if self.has_key() => Err(InvalidPem::KeyInstead),
-            true if self.blocks.iter().any(|block| block.tag().ends_with("CERTIFICATE REQUEST")) => {
+            true if self.blocks.iter().any(|block| block.label.ends_with("CERTIFICATE REQUEST")) => {
                 Err(InvalidPem::RequestInstead)
             }
-            true if self.blocks.iter().any(|block| block.tag() == "PKCS7") => Err(InvalidPem::Pkcs7),
+            true if self.blocks.iter().any(|block| block.label == "PKCS7") => Err(InvalidPem::Pkcs7),
             true => Err(InvalidPem::NoCertificate),
         }
     }
@@ -158,11 +171,11 @@ impl Pem {
     /// # Errors
     /// There is none or more than one, it is damaged, or there is a private key.
     pub(crate) fn public_key(&self) -> Result<Vec<u8>, InvalidPem> {
-        let mut found = self.blocks.iter().filter(|block| block.tag() == "PUBLIC KEY");
-        let has = |label: &str| self.blocks.iter().any(|block| block.tag() == label);
+        let mut found = self.blocks.iter().filter(|block| block.label == "PUBLIC KEY");
+        let has = |label: &str| self.blocks.iter().any(|block| block.label == label);
         match (found.next(), found.next()) {
             _ if self.has_key() => Err(InvalidPem::PrivateInstead),
-            (Some(only), None) => Ok(only.contents().to_vec()),
+            (Some(only), None) => only.decoded(),
             (Some(_), Some(_)) => Err(InvalidPem::SeveralKeys),
             (None, _) if has("RSA PUBLIC KEY") => Err(InvalidPem::Pkcs1),
             (None, _) if has(CERTIFICATE) => Err(InvalidPem::CertificateForKey),
@@ -172,21 +185,21 @@ impl Pem {
 
     /// Whether there is a private key, in any form.
     pub(crate) fn has_key(&self) -> bool {
-        self.blocks.iter().any(is_key)
+        self.blocks.iter().any(Block::is_key)
     }
 
     /// The first private key that is not encrypted.
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, InvalidPem> {
-        let is_encrypted = |block: &&pem::Pem| block.tag().starts_with(ENCRYPTED);
-        let Some(block) = self.blocks.iter().filter(|block| is_key(block)).min_by_key(is_encrypted) else {
-            let is_certificate = self.blocks.iter().any(|block| block.tag() == CERTIFICATE);
+        let Some(block) = self.blocks.iter().filter(|block| block.is_key()).min_by_key(|block| block.is_encrypted())
+        else {
+            let is_certificate = self.blocks.iter().any(|block| block.label == CERTIFICATE);
             return Err(if is_certificate { InvalidPem::CertificateInstead } else { InvalidPem::NoKey });
         };
-        if is_encrypted(&block) {
+        if block.is_encrypted() {
             return Err(InvalidPem::Encrypted);
         }
-        let key = block.contents().to_vec();
-        Ok(match block.tag() {
+        let key = block.decoded()?;
+        Ok(match block.label.as_str() {
             "RSA PRIVATE KEY" => PrivatePkcs1KeyDer::from(key).into(),
             "EC PRIVATE KEY" => PrivateSec1KeyDer::from(key).into(),
             _ => PrivatePkcs8KeyDer::from(key).into(),
@@ -281,6 +294,8 @@ mod tests {
             both.replace('\n', "\n\n").into_bytes(),
             both.replace('\n', "\n  ").into_bytes(),
             both.replace("-----\n-----", "----------").into_bytes(),
+            both.replace('=', "").into_bytes(),
+            format!("{both}-----BEGIN X509 CRL-----\n...\n-----END X509 CRL-----\n").into_bytes(),
             format!("\u{feff}{both}").into_bytes(),
             format!("# {}\n{both}", other.replace('\n', "\n# ")).into_bytes(),
             format!("Each one begins with -----BEGIN CERTIFICATE-----.\n{both}").into_bytes(),

@@ -36,7 +36,6 @@ data:
   {{- if hasKey $.Values.settings "FLOTILLA_TRUSTED_PROXIES" }}{{ fail "set either trustedProxies or settings.FLOTILLA_TRUSTED_PROXIES" }}{{ end }}
   FLOTILLA_TRUSTED_PROXIES: {{ join "," . | quote }}
   {{- end }}
-  {{- /* Earlier releases refuse these variables, so they are only set if they differ from their defaults. */}}
   {{- if eq (toString (.Values.rbac).create) "false" }}
   FLOTILLA_KUBERNETES_ROLE_OPTIONAL: "true"
   {{- end }}

@@ -37,7 +37,8 @@ impl Consensus {
     /// applied, for up to ten seconds. Gives up after two seconds without a quorum.
     pub async fn propose(&self, request_id: Uuid, command: Command) -> Result<Answer, ProposeError> {
         let level = command.level().min(level::FLOOR);
-        if self.level() < level && !self.reaches_level(level).await {
+        // Waiting is of no use if an operator has to act, and the nodes that ask this one for cached images would wait too.
+        if self.level() < level && (self.why_below_floor().is_some() || !self.reaches_level(level).await) {
             return Err(ProposeError::NoQuorum);
         }
         let proposal = Arc::new(Proposal {

@@ -4,7 +4,6 @@ use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::Registry;
 use crate::command::Pulled;
-use crate::level;
 use crate::names::RepositoryName;
 use crate::pull_counts::{COUNTED_DAYS, DAY_MS, PullCounts};
 use crate::state_machine::keys;

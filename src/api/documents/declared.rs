@@ -8,8 +8,8 @@ use std::time::Duration;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, ResponseError as _, post, web};
 use flotilla_raft::restore::RestoreStage;
-use flotilla_raft::{Command, WholeState as _, actor, level};
-use flotilla_storage::{Algorithm, Digest};
+use flotilla_raft::{Command, DocumentVersion, WholeState as _, actor, level};
+use flotilla_storage::{Algorithm, Digest, StorageError};
 
 #[cfg(test)]
 use super::DocumentChanges;
@@ -32,6 +32,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// How often a node begins again because another one has changed the documents in the meantime.
 const ATTEMPTS_MAX: usize = 3;
+
+/// The beginning of the actor that applies a ConfigMap. Its name follows.
+const ACTOR_PREFIX: &str = "configmap:";
 
 /// Starts the task that follows the ConfigMap, if this node belongs to an installation.
 pub(crate) fn start(node: &web::Data<Node>) {
@@ -91,7 +94,7 @@ async fn follow(node: &Node, forced: bool) -> Result<Option<Synced>, HttpError> 
             return Ok(None);
         };
         let applied = apply(node, &declaration, since, forced);
-        match actor::on_behalf_of(format!("configmap:{}", declaration.name).into(), Box::pin(applied)).await {
+        match actor::on_behalf_of(format!("{ACTOR_PREFIX}{}", declaration.name).into(), Box::pin(applied)).await {
             Ok(synced) => {
                 node.declared.set_problems(not_in_force(&synced));
                 return Ok(Some(synced));
@@ -132,9 +135,9 @@ async fn apply(node: &Node, declaration: &Declaration, since: u64, forced: bool)
     let planned = sync(node, documents.clone(), terms(true)).await?;
     let registry = node.consensus.registry().clone();
     let last = blocking_http(move || registry.declared()).await?;
-    // A stored digest may have any level up to the floor, which all mean that nothing has waited.
-    let is_applied =
-        last == Some(digest) || (level == level::FLOOR && (1..level).any(|it| last == Some(digest_at(it))));
+    // A stored digest may have a level below the floor: the one that the documents needed, or the one at which some waited.
+    let has_old_digest = level == level::FLOOR && (1..level).any(|it| last == Some(digest_at(it)));
+    let is_applied = last == Some(digest) || (has_old_digest && !has_waiting_change(node, &planned).await?);
     if !forced && is_applied {
         return Ok(planned);
     }
@@ -147,6 +150,27 @@ async fn apply(node: &Node, declaration: &Declaration, since: u64, forced: bool)
     let changed = synced.changes.iter().filter(|change| change.result.is_made()).count();
     tracing::info!(config_map = declaration.name, changed, "applied the declared documents");
     Ok(synced)
+}
+
+/// Whether a plan has a change that was never made. The others undo changes by hand.
+async fn has_waiting_change(node: &Node, planned: &Synced) -> Result<bool, HttpError> {
+    let changes = planned.changes.iter().filter(|change| change.result.is_made());
+    let names = Vec::from_iter(changes.map(|change| change.document.clone()));
+    let registry = node.consensus.registry().clone();
+    blocking_http(move || {
+        for name in names {
+            let last = registry.document_version(&name, None)?;
+            if !last.is_some_and(|(_, version)| is_by_hand(&version)) {
+                return Ok(true);
+            }
+        }
+        Ok::<_, StorageError>(false)
+    })
+    .await
+}
+
+fn is_by_hand(version: &DocumentVersion) -> bool {
+    !version.actor.starts_with(ACTOR_PREFIX)
 }
 
 /// Lets the nodes apply the declared documents again, because a restore has brought earlier ones.

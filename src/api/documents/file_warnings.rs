@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use flotilla_raft::{DocumentName, Member};
 use futures::future::join_all;
-use reqwest::StatusCode;
 
 use super::{ChangedDocument, DocumentResult};
 use crate::node::Node;
 use crate::node::health::of_files::{UnusableFile, documents_with_files, unusable_files};
-use crate::peers::client::PeerError;
 
 /// How long a change waits for the answer of a node.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,8 +16,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// What a node says about its files.
 enum FileAnswer {
     Checked(Vec<UnusableFile>),
-    /// Its release has no such check.
-    TooOld,
     Silent,
 }
 
@@ -64,7 +60,6 @@ async fn ask(node: &Node, member: &Member, revision: u64) -> FileAnswer {
     }
     match node.peers.unusable_files::<Option<Vec<UnusableFile>>>(member, revision, CHECK_TIMEOUT).await {
         Ok(Some(files)) => FileAnswer::Checked(files),
-        Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => FileAnswer::TooOld,
         Ok(None) | Err(_) => FileAnswer::Silent,
     }
 }
@@ -72,7 +67,6 @@ async fn ask(node: &Node, member: &Member, revision: u64) -> FileAnswer {
 /// The warnings about one document. Nodes that say the same share one.
 fn warnings(document: &DocumentName, answers: &[(String, FileAnswer)]) -> Vec<String> {
     let mut unusable = BTreeMap::<(&str, &str), Vec<&str>>::new();
-    let mut too_old = Vec::new();
     let mut silent = Vec::new();
     for (node, answer) in answers {
         match answer {
@@ -81,7 +75,6 @@ fn warnings(document: &DocumentName, answers: &[(String, FileAnswer)]) -> Vec<St
                     unusable.entry((file.field.as_str(), file.reason.as_str())).or_default().push(node.as_str());
                 }
             }
-            FileAnswer::TooOld => too_old.push(node.as_str()),
             FileAnswer::Silent => silent.push(node.as_str()),
         }
     }
@@ -93,9 +86,6 @@ fn warnings(document: &DocumentName, answers: &[(String, FileAnswer)]) -> Vec<St
         let what = if field.ends_with(".credentials") { "the credentials" } else { "the file" };
         warnings
             .push(format!("{field} is unusable on {nodes}: {reason}. Provide {what} there, or correct the document"));
-    }
-    if !too_old.is_empty() {
-        warnings.push(format!("its files were not checked on {}: the release there is too old", too_old.join(", ")));
     }
     if !silent.is_empty() {
         let nodes = silent.join(", ");
@@ -118,12 +108,11 @@ mod tests {
             ("n1".to_owned(), lacks("hook/a")),
             ("n2".to_owned(), lacks("hook/b")),
             ("n3".to_owned(), lacks("hook/a")),
-            ("n4".to_owned(), FileAnswer::TooOld),
             ("n5".to_owned(), FileAnswer::Silent),
         ];
         let found = warnings(&"hook/a".parse().unwrap(), &answers);
-        assert_eq!(found.len(), 3, "{found:?}");
+        assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].starts_with("url_file is unusable on n1, n3: it is empty"), "{found:?}");
-        assert!(found[1].contains("n4: the release") && found[2].contains("n5: no answer"), "{found:?}");
+        assert!(found[1].contains("n5: no answer"), "{found:?}");
     }
 }

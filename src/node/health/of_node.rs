@@ -29,6 +29,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
             .into_iter()
             .flatten()
             .collect();
+    found.extend(below_floor(node));
     found.extend(one_zone(node));
     found.extend(too_few_nodes(node));
     found.extend(of_storage(node));
@@ -58,6 +59,13 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
     let of_this_node = found.into_iter().map(|problem| Problem { nodes: vec![node.config.name.clone()], ..problem });
     // These concern the nodes that they name, whichever node has noticed them.
     of_this_node.chain(node.zones.problems()).collect()
+}
+
+/// Why this node serves no clients, if an operator has to act before the state reaches the floor.
+fn below_floor(node: &Node) -> Option<Problem> {
+    let message = format!("this node serves no clients, because {}", node.consensus.why_below_floor()?);
+    let remedy = "Until then, do not stop or upgrade single nodes: only the others serve clients";
+    Some(Problem::new(ProblemKind::UpgradeWaiting, "floor", message, remedy).degrading())
 }
 
 /// The keyless signers for whom this node has seen a signature of an authority or a log that their root lacks.

@@ -201,7 +201,7 @@ impl ImagesTab<'_> {
                 td.wrap { (ui::signature(image)) }
                 td { (ui::findings(image)) (scan_age(&facts, self.now_ms)) }
                 td.number data-label="Pulls" {
-                    @if let Some(pulls) = image.pulls { (ui::number(pulls)) } @else { "–" }
+                    (ui::number(image.pulls))
                     @if let Some(time) = &image.last_pulled {
                         div.minor { small { "Last " (ui::ago_at(self.now_ms, time)) } }
                     }

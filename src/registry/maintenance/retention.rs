@@ -22,7 +22,6 @@ use super::{CollectError, Maintenance};
 use crate::documents::in_force::Versioned;
 use crate::documents::retention::{Kept, RetentionRules};
 use crate::documents::teams::Paths;
-use crate::peers::client::PeerError;
 use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
 
@@ -497,13 +496,7 @@ impl Maintenance {
         let own = self.blobs.node_id();
         let members = self.consensus.members();
         let others = members.iter().filter(|member| member.id != own && self.consensus.reachable(member.id));
-        let asked = others.map(|member| async move {
-            match self.blobs.peers().report_pulls(member).await {
-                // The node runs a release that records no pulls.
-                Err(PeerError::Refused { status: reqwest::StatusCode::NOT_FOUND, .. }) => Ok(()),
-                reported => reported,
-            }
-        });
+        let asked = others.map(|member| self.blobs.peers().report_pulls(member));
         let (here, elsewhere) =
             futures::join!(self.pulls().report(&self.consensus), futures::future::try_join_all(asked));
         self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;

@@ -15,7 +15,7 @@ fn a_missing_file_is_a_warning_and_a_pasted_secret_is_refused() -> Result<()> {
         .record(&[
             "flotilla apply -f missing.yaml",
             "flotilla apply -f pasted.yaml --dry-run",
-            "flotilla apply -f pasted.yaml --diff --yes",
+            "flotilla apply -f pasted.yaml --diff --dry-run",
         ])
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use flotilla_raft::{DocumentKind, DocumentName};
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reqwest::{Method, RequestBuilder};
 
 use super::opening::ImportPlan;
 use super::options::Import;
