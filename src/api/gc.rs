@@ -1,6 +1,7 @@
 //! The HTTP API for garbage collection: shows what is unused and when it will be deleted, and starts a collection.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use actix_web::{HttpRequest, HttpResponse, get, post, web};
 use flotilla_raft::rules::Rules;
@@ -333,21 +334,38 @@ async fn explain(
     let freshness = node.catch_up().await?;
     let registry = View::of(&request)?.everything()?;
     let revision = node.consensus.applied_index();
-    let found = blocking_http(move || registry.whereabouts(&digest, PLACES_MAX)).await?;
+    let rules = node.consensus.rules();
+    let (found, due_times_ms) = blocking_http({
+        let maintenance = node.maintenance.clone();
+        let rules = rules.clone();
+        move || {
+            let found = registry.whereabouts(&digest, PLACES_MAX)?;
+            let mut due_times_ms = BTreeMap::new();
+            for Holding { repository, untagged_since_ms, last_tag, .. } in &found.places {
+                if let Some(since_ms) = *untagged_since_ms
+                    && let Some(due_ms) = rules.untagged_due_ms(repository, since_ms, last_tag.as_ref())
+                {
+                    due_times_ms.insert(
+                        repository.clone(),
+                        maintenance.postponed_by_pulls(repository, &digest, due_ms, &rules)?,
+                    );
+                }
+            }
+            Ok::<_, StorageError>((found, due_times_ms))
+        }
+    })
+    .await?;
     let unknown = || {
         let message = format!("{digest} is not in any repository");
         HttpError::not_found(Code::BlobUnknown, message).revision(revision)
     };
     let size = found.size.ok_or_else(|| freshness.missing(unknown()))?;
     let unused_since = found.unused_since_ms;
-    let rules = node.consensus.rules();
     let grace_ms = rules.garbage_grace_ms();
     let repository_use = |place: Holding| {
         let uses = place.link.as_ref().map_or(0, |link| link.uses);
         let unused_blob = place.link.filter(|link| link.uses == 0);
-        let untagged_due_ms = place
-            .untagged_since_ms
-            .and_then(|since_ms| rules.untagged_due_ms(&place.repository, since_ms, place.last_tag.as_ref()));
+        let untagged_due_ms = due_times_ms.get(&place.repository).copied();
         RepositoryUse {
             is_untagged: place.untagged_since_ms.is_some(),
             untagged_due_at: untagged_due_ms.map(rfc3339),

@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::fixture::{SOON, command, each, flotilla, on_cluster, on_cluster_with, push_small, want};
+use crate::fixture::{SOON, block_on, command, each, flotilla, on_cluster, on_cluster_with, push_small, want};
 
 const OURS: &str = "kind: policy\nname: ours\nmode: enforce\nnamespaces: [prod]\ndefault: deny\nrules:\n- name: ours\n  images: ['reg.example/**']\n  verb: approve\n- name: here\n  images: ['reg.example/**']\n  verb: {require: {exists: true}}\n";
 
@@ -60,6 +60,28 @@ fn a_namespace_that_cannot_exist_is_not_explained() -> Result<()> {
             let (done, said) = command(cluster, &["policy", "explain", "nginx", "-n", namespace]).await?;
             ensure!(!done && said.contains("no namespace can have") && said.contains(advice), "{said}");
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_domain_is_a_name_of_the_registry_without_any_settings() -> Result<()> {
+    block_on(async {
+        let mut cluster = Cluster::stopped(&Options { nodes: 1, webhooks: true, ..Options::default() })?;
+        let node = cluster.node_mut(0);
+        let [url, peer_address] = [node.url.clone(), node.peer_address.clone()];
+        node.set_argument("--domain", "registry.example.com");
+        node.set_argument("--advertise-url", &url);
+        node.set_argument("--peer-advertise", &peer_address);
+        node.restart()?;
+        cluster.wait_ready(SOON).await?;
+        push_small(&cluster, "team/app", "v1").await?;
+        let (is_blocked, said) = command(&cluster, &["block", "team/app:v1", "--reason", "malware", "--yes"]).await?;
+        ensure!(is_blocked, "{said}");
+
+        let image = url.replace("http://127.0.0.1", "registry.example.com") + "/team/app:v1";
+        let verdict = cluster.api_server()?.admit("prod", &image).await?;
+        ensure!(!verdict.allowed && verdict.message.contains("malware"), "{}", verdict.message);
         Ok(())
     })
 }

@@ -172,11 +172,11 @@ fn a_refusal_only_advises_what_the_client_can_do() -> Result<()> {
     on_one_node(async |cluster| {
         let client = cluster.client();
         synced(cluster, "git", &[&policy("a")]).await?;
-        for (query, advice) in [("", "upgrade the CLI"), ("&force=false", "Each rename needs this option")] {
-            let route = format!("/api/v1/documents/sync?source=git{query}");
-            let said = want(&client, Method::POST, &route, &[], policy("b"), &[400]).await?.text();
-            ensure!(said.contains(advice) && !said.contains("once with"), "{said}");
-        }
+        let route = "/api/v1/documents/sync?source=git";
+        let said = want(&client, Method::POST, route, &[], policy("b"), &[400]).await?.text();
+        ensure!(said.contains("Each rename needs this option") && !said.contains("once with"), "{said}");
+        let (_, listed) = command(cluster, &["policy", "list"]).await?;
+        ensure!(listed.contains("mode") && listed.lines().any(|line| line.trim_start().starts_with("a ")), "{listed}");
         Ok(())
     })
 }

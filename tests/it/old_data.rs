@@ -349,7 +349,7 @@ async fn check_response(client: &Client, path: &str, old: &Value) -> Result<()> 
 }
 
 /// Whether two values are equal, except for fields that only `today` has.
-fn includes(today: &Value, old: &Value) -> bool {
+pub(crate) fn includes(today: &Value, old: &Value) -> bool {
     match (today, old) {
         (Value::Object(_), Value::Object(fields)) => fields.iter().all(|(name, value)| includes(&today[name], value)),
         (Value::Array(today), Value::Array(old)) => {

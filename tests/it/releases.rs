@@ -21,6 +21,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::fixture::{ROOT, SOON, ZEROS, add, block_on, each, on_own_cluster, want};
+use crate::old_data::includes;
 
 const GOLDEN: [&str; 2] = ["raft/testdata/golden", "storage/testdata"];
 
@@ -231,9 +232,16 @@ async fn documents_mean_the_same(cluster: &Cluster, documents: &str) -> Result<(
     root.apply(documents).await.context("today's release refuses the documents")?;
     let now = meaning(&root).await?;
     for (request, response) in before {
-        ensure!(now.get(&request) == Some(&response), "{request} was {response}, and is {:?}", now.get(&request));
+        let today = now.get(&request).context("the same requests")?;
+        ensure!(includes(&parsed(today), &parsed(&response)), "{request} was {response}, and is {today}");
     }
     Ok(())
+}
+
+/// The status of a response, and its body as JSON or text.
+fn parsed(response: &str) -> serde_json::Value {
+    let (status, body) = response.split_once(' ').unwrap_or((response, ""));
+    serde_json::json!([status, serde_json::from_str(body).unwrap_or_else(|_| serde_json::Value::from(body))])
 }
 
 /// What clients may do, which images may run, which tags are kept, and what may be pushed.

@@ -176,6 +176,11 @@ fn a_pull_keeps_an_image_without_a_tag_and_what_a_rule_deletes_can_be_restored()
         })
         .await?;
         client.verify(&pushed).await?;
+        let plan = client.get("/api/v1/gc/plan").await?.expect(&[200])?.json();
+        let place = client.get(&format!("/api/v1/gc/blobs/{}", pulled.digest)).await?.expect(&[200])?.json();
+        for due_at in [&plan["untagged"]["repositories"][0]["due_at"], &place["repositories"][0]["untagged_due_at"]] {
+            ensure!(due_at.as_str() > plan["now"].as_str(), "the pull has not postponed it: {plan} {place}");
+        }
         client.apply("kind: settings").await?;
         succeeds(cluster, &["undo", "--by", "retention", "--since", "1h", "--yes"]).await?;
         Ok(client.verify(&lost).await?)

@@ -103,6 +103,10 @@ impl Sickness {
             probes(sick),
             sample(began, has_other_leader),
         );
+        if self == Self::CutOffFromLeader {
+            // Its tags may be old, and containerd does not look at readiness.
+            cluster.client_of(sick).get("/v2/any/manifests/latest").await?.expect(&[503])?;
+        }
         drop(fault);
 
         ensure!(last(&healthy_probes.concat(), false).is_none(), "a healthy node was not ready");

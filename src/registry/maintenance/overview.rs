@@ -69,7 +69,9 @@ impl Maintenance {
                 if let Some(since_ms) = registry.without_tag_since_ms(&repository, &digest, &record)? {
                     manifests.insert(digest, 0);
                     let last_tag = registry.last_tag(&repository, &digest)?;
-                    due_times_ms.extend(rules.untagged_due_ms(&repository, since_ms, last_tag.as_ref()));
+                    if let Some(due_ms) = rules.untagged_due_ms(&repository, since_ms, last_tag.as_ref()) {
+                        due_times_ms.push(self.postponed_by_pulls(&repository, &digest, due_ms, &rules)?);
+                    }
                 }
             }
             if manifests.is_empty() {

@@ -459,7 +459,6 @@ impl Maintenance {
     ) -> Result<Vec<Untagged>, StorageError> {
         let registry = self.consensus.registry();
         let images = ImageGraph::new(registry, repository);
-        let pull_keeps = Duration::from_millis(rules.pull_keeps_ms(repository));
         let mut found = Vec::new();
         for mut untagged in registry.untagged(repository, rules)? {
             let digest = untagged.digest;
@@ -479,13 +478,26 @@ impl Maintenance {
             if is_kept || is_signature || runs || images.has_blocked(digest)? {
                 continue;
             }
-            if let Some(idle) = self.time_without_pull(repository, &digest)?.filter(|idle| *idle < pull_keeps) {
-                let left_ms = (pull_keeps - idle).as_millis() as u64;
-                untagged.due_ms = untagged.due_ms.max(self.consensus.agreed_now_ms().saturating_add(left_ms.max(1)));
-            }
+            untagged.due_ms = self.postponed_by_pulls(repository, &digest, untagged.due_ms, rules)?;
             found.push(untagged);
         }
         Ok(found)
+    }
+
+    /// When a rule deletes an untagged image that would be due at `due_ms` if nobody had pulled it. Does blocking I/O.
+    pub(crate) fn postponed_by_pulls(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        due_ms: u64,
+        rules: &Rules,
+    ) -> Result<u64, StorageError> {
+        let pull_keeps = Duration::from_millis(rules.pull_keeps_ms(repository));
+        let Some(idle) = self.time_without_pull(repository, digest)?.filter(|idle| *idle < pull_keeps) else {
+            return Ok(due_ms);
+        };
+        let left_ms = (pull_keeps - idle).as_millis() as u64;
+        Ok(due_ms.max(self.consensus.agreed_now_ms().saturating_add(left_ms.max(1))))
     }
 
     /// Makes all nodes report which manifests their clients pulled, and waits until this node has applied the reports.

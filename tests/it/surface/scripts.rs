@@ -31,6 +31,7 @@ const WITHOUT_ROW: &[&str] = &[
     "fsck",                 // `run_script` runs it after it has stopped the node.
     "cluster confirm-move", // It needs several nodes that have moved.
     "node remove",          // It needs several nodes.
+    "policy list",          // The previous release's asks a route that is gone.
     "scanner wait",         // It needs a scanner.
 ];
 
@@ -210,7 +211,7 @@ impl Shell {
         fs::write(folder.join("ca.crt"), authority)?;
         let case = folder.join("cases/one");
         fs::create_dir_all(&case)?;
-        for file in fs::read_dir(Path::new(ROOT).join("tests/admission/alias-pinned"))? {
+        for file in fs::read_dir(Path::new(ROOT).join("tests/admission/c37-tag-and-digest-true"))? {
             let file = file?;
             fs::copy(file.path(), case.join(file.file_name()))?;
         }

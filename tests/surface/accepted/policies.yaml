@@ -1,5 +1,5 @@
 kind: settings
-registry_names: ["registry.example.com", "10.0.0.7:5000"]
+registry_names: ["registry.example.com"]
 aliases:
   - {images: "docker.io/library/**", repositories: "mirror/library/**"}
 workloads:
