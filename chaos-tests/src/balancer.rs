@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -25,6 +25,7 @@ type Body = BoxBody<Bytes, hyper::Error>;
 pub struct Balancer {
     /// Where it listens.
     pub url: String,
+    turns: Arc<Turns>,
     accepting: JoinHandle<()>,
 }
 
@@ -46,14 +47,20 @@ impl Balancer {
         let url = format!("http://{}", listener.local_addr()?);
         let nodes: Arc<[String]> =
             nodes.iter().map(|url| url.trim_start_matches("http://").trim_end_matches('/').to_owned()).collect();
-        let turns = Arc::new(Turns { nodes, next: AtomicUsize::new(0), bytes_per_second });
+        let turns = Arc::new(Turns { nodes, next: AtomicUsize::new(0), bytes_per_second, paced_bytes: Arc::default() });
+        let shared = Arc::clone(&turns);
         let accepting = tokio::spawn(async move {
             // Ends with the task: when the balancer is dropped, or the listener fails.
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serve(stream, Arc::clone(&turns)));
+                tokio::spawn(serve(stream, Arc::clone(&shared)));
             }
         });
-        Ok(Self { url, accepting })
+        Ok(Self { url, turns, accepting })
+    }
+
+    /// How many bytes of bodies have passed a slow balancer.
+    pub fn paced_bytes(&self) -> u64 {
+        self.turns.paced_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -68,6 +75,7 @@ struct Turns {
     nodes: Arc<[String]>,
     next: AtomicUsize,
     bytes_per_second: Option<f64>,
+    paced_bytes: Arc<AtomicU64>,
 }
 
 impl Turns {
@@ -97,9 +105,8 @@ async fn forward(request: Request<Incoming>, turns: &Turns) -> Response<Body> {
     let Some(stream) = turns.connect().await else {
         return refusal("no node answers");
     };
-    let rate = turns.bytes_per_second;
-    match ask(request.map(|body| paced(body, rate)), stream).await {
-        Ok(response) => response.map(|body| paced(body, rate)),
+    match ask(request.map(|body| paced(body, turns)), stream).await {
+        Ok(response) => response.map(|body| paced(body, turns)),
         Err(error) => refusal(&error.to_string()),
     }
 }
@@ -114,12 +121,16 @@ async fn ask(mut request: Request<Body>, stream: TcpStream) -> hyper::Result<Res
     Ok(response)
 }
 
-fn paced(body: Incoming, bytes_per_second: Option<f64>) -> Body {
-    let Some(rate) = bytes_per_second else { return body.boxed() };
-    let frames = BodyStream::new(body).then(move |frame| async move {
+fn paced(body: Incoming, turns: &Turns) -> Body {
+    let Some(rate) = turns.bytes_per_second else { return body.boxed() };
+    let paced_bytes = Arc::clone(&turns.paced_bytes);
+    let frames = BodyStream::new(body).then(move |frame| {
         let bytes = frame.as_ref().ok().and_then(|frame| frame.data_ref()).map_or(0, Bytes::len);
-        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / rate)).await;
-        frame
+        paced_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        async move {
+            tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / rate)).await;
+            frame
+        }
     });
     BodyExt::boxed(StreamBody::new(frames))
 }

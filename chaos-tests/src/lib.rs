@@ -17,6 +17,7 @@ pub mod cluster;
 pub mod dev;
 pub mod disk;
 pub mod distribution;
+mod etcd;
 pub mod fixture;
 pub mod generated;
 pub mod history;

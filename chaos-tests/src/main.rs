@@ -40,6 +40,16 @@ enum Scenario {
         #[arg(long, default_value_t = 20)]
         times: u32,
     },
+    /// Freezes the leader during pushes, like a machine without power: they continue within 5 s, and none is lost.
+    FreezeLeader {
+        #[arg(long, default_value_t = 20)]
+        times: u32,
+    },
+    /// Measures how long writes pause when the leader dies or falls silent, beside etcd.
+    Failover {
+        #[arg(long, default_value_t = 7)]
+        times: u32,
+    },
     /// Stops the leader during pushes: it hands over, and the median gap is under half a second.
     Handover {
         #[arg(long, default_value_t = 20)]
@@ -241,6 +251,9 @@ enum Scenario {
     Overload {
         #[arg(long, default_value_t = 10)]
         minutes: u64,
+        /// Limit each node to this share of a core, with fewer clients. Needs root.
+        #[arg(long)]
+        cpu_percent: Option<u32>,
     },
     /// One robot floods each pool of a node in turn: another client's p99 stays below a second, and no probe fails.
     Fairness {
@@ -302,6 +315,8 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::TwoSites(options) => two_sites(&options, seed).await,
         Scenario::Restores(options) => restores(&options, seed).await,
         Scenario::KillLeader { times } => scenarios::kill_leader(times, seed).await,
+        Scenario::FreezeLeader { times } => scenarios::freeze_leader(times, seed).await,
+        Scenario::Failover { times } => scenarios::failover(times).await,
         Scenario::Handover { times } => scenarios::handover(times, seed).await,
         Scenario::Grow => scenarios::grow(seed).await,
         Scenario::LostDisk => scenarios::lost_disk(seed).await,
@@ -346,7 +361,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::Import { images } => scenarios::import(images, seed).await,
         Scenario::Rollout(options) => scenarios::rollout(options, seed).await,
         Scenario::SickNode => scenarios::sick_node().await,
-        Scenario::Overload { minutes } => scenarios::overload(minutes).await,
+        Scenario::Overload { minutes, cpu_percent } => scenarios::overload(minutes, cpu_percent).await,
         Scenario::Fairness { seconds } => scenarios::fairness::fairness(seconds).await,
         Scenario::Clients { count } => scenarios::clients(count, seed).await,
     }?;

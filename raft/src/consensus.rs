@@ -19,8 +19,10 @@ mod receiving;
 mod recognition;
 mod removal;
 mod replacement;
+mod retries;
 mod serve;
 mod snapshots;
+mod succession;
 mod surplus;
 mod timeline;
 mod upgrades;
@@ -51,7 +53,7 @@ pub use crate::state_store::{AppliedBlob, StateSpace};
 pub use errors::{ProposeError, ReadError, StartError, Stopped};
 pub use founding::Search;
 pub use options::Options;
-pub use serve::ServeError;
+pub use serve::{Caller, ServeError};
 
 use self::checkups::Checkups;
 use self::forwarding::Forwarding;
@@ -59,6 +61,7 @@ use self::liveness::{Liveness, ReleaseTimes};
 use self::moving::OwnMove;
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
+use self::succession::LeaderWatch;
 use self::vouching::HeldMember;
 use crate::machine::{StateRows, now_ms, spawn_blocking, this_process};
 use crate::member::{Member, NodeId, NodeRecord};
@@ -150,6 +153,7 @@ struct ConsensusInner {
     watches: StateWatches,
     liveness: Liveness,
     checkups: Checkups,
+    leader_watch: LeaderWatch,
     /// The zone and the time of the last push, if its entry was only known to be in one of several zones.
     entry_in_one_zone: parking_lot::Mutex<Option<(String, Instant)>>,
     /// The id in the state, once it has been read.
@@ -285,6 +289,7 @@ impl Consensus {
             watches,
             liveness,
             checkups: Checkups::default(),
+            leader_watch: LeaderWatch::default(),
             entry_in_one_zone: parking_lot::Mutex::default(),
             cluster_id: OnceLock::new(),
             confirmed,
@@ -308,6 +313,7 @@ impl Consensus {
         *consensus.inner.queues.write() = Some(consensus.queues());
 
         let tasks = consensus.tasks();
+        tasks.spawn("succession", |task| consensus.clone().watch_leader(ping_client.clone(), task));
         tasks.spawn("pings", |task| consensus.inner.liveness.clone().run(consensus.clone(), ping_client, task));
         tasks.spawn("leadership", |task| consensus.clone().watch_leadership(task));
         tasks.spawn("snapshots", |task| consensus.clone().build_snapshots(task));
@@ -410,7 +416,7 @@ impl Consensus {
 
     /// The leader, if one is known.
     pub fn leader(&self) -> Option<NodeId> {
-        self.inner.raft.metrics().borrow_watched().current_leader
+        self.inner.raft.server_metrics().borrow_watched().current_leader
     }
 
     /// How long ago a majority of the voters last answered, accurate to about a second.

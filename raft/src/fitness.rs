@@ -3,6 +3,7 @@
 //! Each node judges itself, from its own [`Signs`] and the [`Vitals`] that travel with every ping and its answer. A node
 //! is only slow or unfit in comparison with a majority that does better.
 
+mod symptom;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use self::symptom::{RECOVERED_AFTER, Sighting, Symptom};
 use crate::member::NodeId;
 
 /// A write that takes this long hangs. A node that should apply entries, and applies none for this long, is stuck.
@@ -29,7 +31,7 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 const LEADERLESS_AFTER: Duration = Duration::from_secs(10);
 
 /// How long a leader goes on once the calls of a majority count as missing. That is two seconds after the last one.
-const UNCALLED_AFTER: Duration = Duration::from_millis(750);
+const UNCALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// A disk is slow if its syncs take longer than this, and [`SLOW_FACTOR`] times as long as those of a majority.
 const SLOW_SYNC: Duration = Duration::from_millis(200);
@@ -38,15 +40,12 @@ const SLOW_FACTOR: u32 = 4;
 /// How long the syncs must have been slow.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a node must be well to be fit again.
-const RECOVERED_AFTER: Duration = Duration::from_secs(3);
-
-/// Each time that a disk turns slow again within this time, its recovery takes twice as long, up to half of this time.
-/// Otherwise, leadership would go round for ever if leading is what makes a disk slow.
-const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
+/// How long a disk that turns slow again and again may take to count as recovered. Without this, leadership would go
+/// round for ever if leading is what makes a disk slow.
+const SLOW_RECOVERY_MAX: Duration = Duration::from_secs(300);
 
 /// A longer time between two judgements means that the process was paused, and has observed nothing.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// How well a node does its work. Better is less.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -236,6 +235,24 @@ impl Signs {
         }
     }
 
+    /// What keeps this node from doing its work at this moment.
+    fn failure(&self, stuck_for: Duration) -> Option<Sighting> {
+        if self.storage_busy_for >= HANGS_AFTER {
+            return Some(Sighting { ailment: Ailment::StorageHangs, tolerated_for: Duration::ZERO });
+        }
+        if stuck_for >= HANGS_AFTER {
+            let ailment = self.broken_contact().unwrap_or(Ailment::Stuck);
+            return Some(Sighting { ailment, tolerated_for: Duration::ZERO });
+        }
+        let ailment = self.broken_contact()?;
+        let tolerated_for = match ailment {
+            Ailment::NotCalled => UNCALLED_AFTER,
+            Ailment::NoLeader if self.majority_without_it().is_none() => LEADERLESS_AFTER + self.election_time,
+            _ => CUT_OFF_AFTER + self.election_time,
+        };
+        Some(Sighting { ailment, tolerated_for })
+    }
+
     fn has_entries_to_apply(&self) -> bool {
         if self.leads() {
             return self.has_heartbeats && self.log_index > self.applied_index;
@@ -243,13 +260,14 @@ impl Signs {
         self.reported_majorities().any(|majority| majority.applied_index > self.applied_index)
     }
 
-    fn has_slow_disk(&self) -> bool {
+    fn slow_disk(&self) -> Option<Sighting> {
         let is_faster = |vitals: &Vitals| {
             vitals.diagnosis.fitness == Fitness::Fit && vitals.sync_time < self.sync_time / SLOW_FACTOR
         };
         let mut faster = self.voters_with(|other| other.vitals.as_ref().is_some_and(is_faster));
         faster.remove(&self.id);
-        self.sync_time > SLOW_SYNC && faster.len() >= self.needed()
+        let is_slow = self.sync_time > SLOW_SYNC && faster.len() >= self.needed();
+        if is_slow { Some(Sighting { ailment: Ailment::SlowDisk, tolerated_for: SLOW_AFTER }) } else { None }
     }
 
     /// The working majority that this node can vouch for: its own as the leader, or the one that it has from a leader.
@@ -278,77 +296,57 @@ pub(crate) struct Judgement {
     pub(crate) is_cut_off: bool,
 }
 
-/// Remembers for how long a node's symptoms have lasted.
-#[derive(Debug, Default)]
+/// Remembers a node's symptoms.
+#[derive(Debug)]
 pub(crate) struct Judge {
     judged_at: Option<Instant>,
     applied_index: u64,
-    out_of_touch: Symptom,
-    uncalled: Symptom,
-    stuck: Symptom,
-    slow: Symptom,
-    /// When the node was last found unfit, and why.
-    last_unfit: Option<(Instant, Ailment)>,
-    /// When its disk was last found slow.
-    last_slow: Option<Instant>,
-    /// How long after that the disk still counts as slow.
-    slow_for: Duration,
+    /// How long the node has had entries to apply, and has applied none.
+    stuck_for: Duration,
+    /// Whatever keeps the node from doing its work.
+    failure: Symptom,
+    slow_disk: Symptom,
 }
 
-/// Since when something has been observed without a break.
-#[derive(Debug, Default)]
-struct Symptom(Option<Instant>);
-
-impl Symptom {
-    /// Records an observation, and returns for how long the symptom has lasted.
-    fn observe(&mut self, is_present: bool, now: Instant) -> Duration {
-        self.0 = if is_present { self.0.or(Some(now)) } else { None };
-        self.0.map_or(Duration::ZERO, |since| now - since)
-    }
-
-    /// Leaves a pause of the process out of the symptom's duration.
-    fn skip(&mut self, pause: Duration) {
-        self.0 = self.0.map(|since| since + pause);
+impl Default for Judge {
+    fn default() -> Self {
+        Self {
+            judged_at: None,
+            applied_index: 0,
+            stuck_for: Duration::ZERO,
+            failure: Symptom::new(RECOVERED_AFTER),
+            slow_disk: Symptom::new(SLOW_RECOVERY_MAX),
+        }
     }
 }
 
 impl Judge {
     /// Judges the node. Must be called several times a second.
     pub(crate) fn judge(&mut self, signs: &Signs, now: Instant) -> Judgement {
-        self.skip_pause(now);
+        let elapsed = self.judged_at.replace(now).map_or(Duration::ZERO, |before| (now - before).min(PAUSE_MIN));
         let has_applied = std::mem::replace(&mut self.applied_index, signs.applied_index) != signs.applied_index;
-        let stuck_for = self.stuck.observe(!has_applied && signs.has_entries_to_apply(), now);
+        let is_stuck = !has_applied && signs.has_entries_to_apply();
+        self.stuck_for = if is_stuck { self.stuck_for + elapsed } else { Duration::ZERO };
         let is_dispensable = signs.majority_without_it().is_some();
-        let broken_contact = signs.broken_contact();
-        let lost_contact = self.lost_contact(broken_contact, is_dispensable, signs.election_time, now);
 
-        let failure = if signs.storage_busy_for >= HANGS_AFTER {
-            Some(Ailment::StorageHangs)
-        } else if stuck_for >= HANGS_AFTER {
-            broken_contact.or(Some(Ailment::Stuck))
-        } else {
-            lost_contact
-        };
-        // One fault can turn into another, as for a leader that nobody can call, once it has handed over.
-        let was_unfit = self.last_unfit.is_some_and(|(at, _)| now - at < RECOVERED_AFTER);
-        let failure = if was_unfit { failure.or(broken_contact) } else { failure };
-        if !is_dispensable {
-            self.last_unfit = None;
-        } else if let Some(ailment) = failure {
-            self.last_unfit = Some((now, ailment));
+        let sighting = signs.failure(self.stuck_for);
+        self.failure.observe(sighting, elapsed);
+        self.slow_disk.observe(signs.slow_disk(), elapsed);
+        // Nodes that have failed together must not withdraw together while they recover.
+        if sighting.is_none() && !is_dispensable {
+            self.failure.recover();
         }
-        let is_slow = self.is_slow(signs, now);
-        let diagnosis = match self.last_unfit {
-            Some((at, ailment)) if now - at < RECOVERED_AFTER => {
-                Diagnosis { fitness: Fitness::Unfit, ailment: Some(ailment) }
-            }
-            _ if failure.is_some() => Diagnosis { fitness: Fitness::Slow, ailment: failure },
-            _ if is_slow => Diagnosis { fitness: Fitness::Slow, ailment: Some(Ailment::SlowDisk) },
-            _ => Diagnosis::default(),
+        let diagnosis = match self.failure.ailment() {
+            Some(ailment) if is_dispensable => Diagnosis { fitness: Fitness::Unfit, ailment: Some(ailment) },
+            Some(ailment) => Diagnosis { fitness: Fitness::Slow, ailment: Some(ailment) },
+            None => match self.slow_disk.ailment() {
+                Some(ailment) => Diagnosis { fitness: Fitness::Slow, ailment: Some(ailment) },
+                None => Diagnosis::default(),
+            },
         };
 
-        let makes_progress = signs.storage_busy_for.max(stuck_for) < DOUBTFUL_AFTER;
-        let is_dependable = makes_progress && broken_contact.is_none() && !diagnosis.has_failed();
+        let makes_progress = signs.storage_busy_for.max(self.stuck_for) < DOUBTFUL_AFTER;
+        let is_dependable = makes_progress && signs.broken_contact().is_none() && !diagnosis.has_failed();
         let vitals = Vitals {
             diagnosis,
             is_dependable,
@@ -358,7 +356,8 @@ impl Judge {
             unreachable: signs.others.iter().filter(|(_, other)| !other.answers).map(|(id, _)| *id).collect(),
             slow_links: BTreeSet::new(),
         };
-        let is_cut_off = match failure {
+        let present_failure = if sighting.is_some() { self.failure.ailment() } else { None };
+        let is_cut_off = match present_failure {
             // A leader that nobody can call still serves its own clients.
             None | Some(Ailment::NotCalled) => false,
             // If all nodes are overloaded, waiting is better than failing.
@@ -366,47 +365,5 @@ impl Judge {
             Some(_) => true,
         };
         Judgement { vitals, is_cut_off }
-    }
-
-    fn skip_pause(&mut self, now: Instant) {
-        let pause = self.judged_at.replace(now).map_or(Duration::ZERO, |before| now - before);
-        if pause > PAUSE_MIN {
-            for symptom in [&mut self.out_of_touch, &mut self.uncalled, &mut self.stuck, &mut self.slow] {
-                symptom.skip(pause - PAUSE_MIN);
-            }
-        }
-    }
-
-    /// Returns `broken` once it has lasted too long to be an election or a hiccup.
-    fn lost_contact(
-        &mut self,
-        broken: Option<Ailment>,
-        is_dispensable: bool,
-        election_time: Duration,
-        now: Instant,
-    ) -> Option<Ailment> {
-        let broken_for = self.out_of_touch.observe(broken.is_some(), now);
-        let uncalled_for = self.uncalled.observe(broken == Some(Ailment::NotCalled), now);
-        let is_lasting = match broken? {
-            Ailment::NotCalled => uncalled_for >= UNCALLED_AFTER,
-            Ailment::NoLeader if !is_dispensable => broken_for >= LEADERLESS_AFTER + election_time,
-            _ => broken_for >= CUT_OFF_AFTER + election_time,
-        };
-        if is_lasting { broken } else { None }
-    }
-
-    fn is_slow(&mut self, signs: &Signs, now: Instant) -> bool {
-        let well_for = self.last_slow.map_or(Duration::MAX, |at| now - at);
-        let is_recovering = well_for < self.slow_for;
-        let has_slow_disk = signs.has_slow_disk();
-        let is_lasting = self.slow.observe(has_slow_disk, now) >= SLOW_AFTER;
-        if is_lasting && !is_recovering {
-            let is_relapse = well_for < RELAPSE_WITHIN;
-            self.slow_for = if is_relapse { (2 * self.slow_for).min(RELAPSE_WITHIN / 2) } else { RECOVERED_AFTER };
-        }
-        if is_lasting || (is_recovering && has_slow_disk) {
-            self.last_slow = Some(now);
-        }
-        is_lasting || is_recovering
     }
 }

@@ -63,8 +63,8 @@ pub use command::{
 };
 pub use command::{CacheNotes, Sighting, UpstreamVisibility};
 pub use consensus::{
-    Absence, AppliedBlob, BlobCounts, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError, Removal,
-    RemoveError, Search, ServeError, StartError, StateSpace, Stopped, WholeState, replaced_by,
+    Absence, AppliedBlob, BlobCounts, Caller, Consensus, Latencies, Options, ProposeError, RaftStatus, ReadError,
+    Removal, RemoveError, Search, ServeError, StartError, StateSpace, Stopped, WholeState, replaced_by,
 };
 pub use cursor::{Cursor, Place, RevisionGap, Stall};
 pub use document_kind::DocumentKind;

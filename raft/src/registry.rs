@@ -86,7 +86,7 @@ impl Registry {
         self.reading(|| self.store.scan(prefix, after, limit))
     }
 
-    /// sled makes all reads wait while it writes a batch, and that includes syncs.
+    /// sled makes all reads wait while it writes a batch, which may have to load pages from the disk.
     fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
         if self.store.busy_for().is_ok_and(|busy| !busy.is_zero()) { may_block(read) } else { read() }
     }

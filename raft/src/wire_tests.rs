@@ -26,7 +26,7 @@ use crate::level::Levels;
 use crate::member::NodeRecord;
 use crate::network::{
     AnnounceReply, Announcement, BlobCounts, Identity, Introduction, JoinRequest, LogReport, MoveState, Pong,
-    ProposeReply, ReadIndexReply,
+    ProposeReply, ReadIndexReply, Testimony,
 };
 use crate::other_clusters::{ClusterFacts, ReportChange, ReportHead, ReportedImage};
 use crate::provenance::{ChangeNotes, CopyOrigin, OriginalChange, Provenance};
@@ -981,6 +981,11 @@ fn calls_of_the_peer_port_keep_their_form() {
         slow_links: [5].into(),
     };
     golden("call-vitals", Kind::Request, &(0xabc_u64, vitals));
+    golden(
+        "reply-testify",
+        Kind::Response,
+        &Testimony { is_gone: true, could_lead: false, fitness: Fitness::Slow, last_log: None },
+    );
     golden(
         "reply-identity",
         Kind::Response,

@@ -90,7 +90,7 @@ fn fault(random: &mut SmallRng, plan: &Plan, at_ms: u64, kind: Kind) -> Fault {
     let node = Target::Node(random.random_range(1..=nodes));
     let target = match kind {
         Kind::Lose | Kind::Delay | Kind::Repeat => pick(random, &[Target::All, Target::Leader, node]),
-        Kind::Kill | Kind::Move | Kind::Readdress => {
+        Kind::Kill | Kind::Crash | Kind::Move | Kind::Readdress => {
             pick(random, &[Target::All, Target::Leader, Target::Leader, node, node, node])
         }
         Kind::Join | Kind::Upgrade | Kind::Burst => Target::Leader,
@@ -109,7 +109,7 @@ fn fault(random: &mut SmallRng, plan: &Plan, at_ms: u64, kind: Kind) -> Fault {
     let amount = match kind {
         Kind::Kill => random.random_range(0..30),
         Kind::SlowDisk => pick(random, &[30, 300, 1500]),
-        Kind::Split | Kind::Cut => random.random_range(1..=nodes as i64),
+        Kind::Split | Kind::Cut | Kind::Reject => random.random_range(1..=nodes as i64),
         Kind::Lose | Kind::Repeat => pick(random, &[3, 15, 40]),
         Kind::Burst => 300,
         Kind::Move => pick(random, &[2000, 30_000]),

@@ -50,8 +50,8 @@ pub(crate) struct Host {
     pub(crate) is_twin: AtomicBool,
     /// Whether the cluster has once had its address.
     pub(crate) was_member: bool,
-    /// Whether its release knows [`Call::Vitals`].
-    pub(crate) has_vitals: bool,
+    /// Whether its release knows [`Call::Testify`].
+    pub(crate) testifies: bool,
     pub(crate) id: Id,
     /// What it advertises. On its own machine, this always leads to itself.
     pub(crate) address: String,
@@ -93,7 +93,7 @@ impl Host {
 
 impl Carrier for Host {
     fn carry(&self, address: &str, node: Option<NodeId>, call: Call, body: Vec<u8>) -> BoxFuture<'_, Response> {
-        if call == Call::Vitals && !self.has_vitals {
+        if call == Call::Testify && !self.testifies {
             return Box::pin(async { Err(CallError::Refused { status: 404, reason: "unknown call".into() }) });
         }
         let own = (address == self.address).then_some(self.machine());

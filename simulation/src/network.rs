@@ -16,6 +16,10 @@ use crate::plan::{Kind, is_cut};
 /// The encoded answer to a call.
 pub(crate) type Response = Result<Vec<u8>, CallError>;
 
+/// The period of [`Kind::FlapCalls`], and for how long calls are lost in each.
+const FLAP_PERIOD_MS: u64 = 2500;
+const FLAP_LOST_MS: u64 = 1700;
+
 /// A message from one machine to another. Machines are numbered from 1.
 pub(crate) struct Message {
     pub(crate) from: usize,
@@ -35,6 +39,8 @@ pub(crate) enum Content {
         body: Vec<u8>,
     },
     Response(Response),
+    /// The connection on which the sender has made its calls was closed.
+    Closed,
 }
 
 /// A fault of the network.
@@ -85,6 +91,13 @@ impl Network {
             match disturbance.kind {
                 Kind::Delay => delay_ms += wires.random.random_range(0..=amount),
                 Kind::Repeat => {}
+                Kind::FlapCalls if now_ms % FLAP_PERIOD_MS >= FLAP_LOST_MS => {}
+                Kind::Reject | Kind::RejectCalls => {
+                    let Message { from, to, caller, .. } = message;
+                    let content = Content::Response(Err(CallError::Unreachable(ConnectionFailure::Refused)));
+                    wires.put(now_ms + delay_ms, Message { from: to, to: from, content, caller });
+                    return wires.put(now_ms + delay_ms, Message { from, to, content: Content::Closed, caller: None });
+                }
                 Kind::Lose if wires.random.random_range(0..100) >= amount => {}
                 // Either the connection breaks, or the caller waits in vain.
                 Kind::Lose if wires.random.random_bool(0.5) => {
@@ -110,7 +123,7 @@ impl Network {
         }
         for disturbance in &mut wires.disturbances {
             disturbance.machine = disturbance.machine.map(swapped);
-            if matches!(disturbance.kind, Kind::Split | Kind::Cut) {
+            if disturbance.kind.names_other_node() {
                 disturbance.amount = swapped(disturbance.amount as usize) as i64;
             }
         }
@@ -154,14 +167,18 @@ impl Disturbance {
         let is_other = |machine: usize| machine as i64 == self.amount;
         let Message { from, to, .. } = *message;
         let is_request = matches!(message.content, Content::Request { .. });
+        let is_between = (is_target(from) && is_other(to)) || (is_other(from) && is_target(to));
         from != to
             && match self.kind {
                 Kind::Split => (is_target(from) || is_other(from)) != (is_target(to) || is_other(to)),
-                Kind::Cut => (is_target(from) && is_other(to)) || (is_other(from) && is_target(to)),
-                Kind::CutCalls => is_request && is_cut(self.amount, self.machine.unwrap_or(1), from, to),
+                Kind::Cut => is_between,
+                Kind::Reject => is_request && is_between,
+                Kind::CutCalls | Kind::RejectCalls => {
+                    is_request && is_cut(self.amount, self.machine.unwrap_or(1), from, to)
+                }
                 Kind::Mute => is_target(from),
                 Kind::BlockOutgoing => is_request && is_target(from),
-                Kind::BlockIncoming => is_request && is_target(to),
+                Kind::BlockIncoming | Kind::FlapCalls => is_request && is_target(to),
                 _ => is_target(from) || is_target(to),
             }
     }

@@ -57,6 +57,8 @@ pub(crate) enum Target {
 pub(crate) enum Kind {
     /// The machine loses power after some more steps: messages sent and writes to its disk.
     Kill,
+    /// The process dies, and its connections are closed.
+    Crash,
     /// The node stops in an orderly way.
     Stop,
     /// The process gets no processor time.
@@ -68,6 +70,8 @@ pub(crate) enum Kind {
     Split,
     /// The node and another one do not reach each other.
     Cut,
+    /// A firewall closes the connections between the node and another one, and refuses new ones.
+    Reject,
     /// Whatever the node sends is lost, answers as well.
     Mute,
     /// The node cannot call others, but answers their calls.
@@ -110,16 +114,27 @@ pub(crate) enum Kind {
     Burst,
     /// Some calls among three nodes are lost. The amount is a set of [`LINKS`], with the target as node 0.
     CutCalls,
+    /// As [`Kind::CutCalls`], but as by [`Kind::Reject`].
+    RejectCalls,
+    /// Others cannot call the node for two thirds of the time.
+    FlapCalls,
     /// Every sync takes this long.
     ThrottleDisk,
     /// No sync ends.
     HangDisk,
+    /// No sync ends for 2.5 of every 3 seconds.
+    FlapDisk,
 }
 
 impl Kind {
     /// Whether the other nodes must go on working during the fault. No other fault may happen meanwhile.
     pub(crate) fn is_sickness(self) -> bool {
-        matches!(self, Self::CutCalls | Self::ThrottleDisk | Self::HangDisk)
+        self >= Self::CutCalls
+    }
+
+    /// Whether the amount is the number of another node.
+    pub(crate) fn names_other_node(self) -> bool {
+        matches!(self, Self::Split | Self::Cut | Self::Reject)
     }
 }
 
@@ -133,14 +148,16 @@ pub(crate) fn is_cut(links: i64, first: usize, from: usize, to: usize) -> bool {
 }
 
 /// Each kind with its name and the unit of its amount.
-pub(crate) const KINDS: [(Kind, &str, &str); 32] = [
+pub(crate) const KINDS: [(Kind, &str, &str); 37] = [
     (Kind::Kill, "kill", "steps"),
+    (Kind::Crash, "crash", ""),
     (Kind::Stop, "stop", ""),
     (Kind::Freeze, "freeze", ""),
     (Kind::SlowDisk, "slow-disk", "ms"),
     (Kind::Isolate, "isolate", ""),
     (Kind::Split, "split", "with"),
     (Kind::Cut, "cut", "from"),
+    (Kind::Reject, "reject", "from"),
     (Kind::Mute, "mute", ""),
     (Kind::BlockOutgoing, "block-outgoing", ""),
     (Kind::BlockIncoming, "block-incoming", ""),
@@ -164,8 +181,11 @@ pub(crate) const KINDS: [(Kind, &str, &str); 32] = [
     (Kind::Upgrade, "upgrade", ""),
     (Kind::Burst, "burst", "changes"),
     (Kind::CutCalls, "cut-calls", "links"),
+    (Kind::RejectCalls, "reject-calls", "links"),
+    (Kind::FlapCalls, "flap-calls", ""),
     (Kind::ThrottleDisk, "throttle-disk", "ms"),
     (Kind::HangDisk, "hang-disk", ""),
+    (Kind::FlapDisk, "flap-disk", ""),
 ];
 
 impl Plan {
@@ -248,8 +268,7 @@ fn fault(at: &str, kind: &str, target: &str, rest: &[&str]) -> Result<Fault> {
         match pair {
             ["for", value] => fault.for_ms = value.parse()?,
             [word, value] if *word == unit => {
-                let number =
-                    if matches!(kind, Kind::Split | Kind::Cut) { value.trim_start_matches('n') } else { value };
+                let number = if kind.names_other_node() { value.trim_start_matches('n') } else { value };
                 fault.amount = number.parse().with_context(|| format!("`{unit}` needs a number"))?;
             }
             _ if unit.is_empty() => bail!("only `for MILLISECONDS` may follow"),
@@ -272,7 +291,7 @@ impl fmt::Display for Fault {
         }
         match self.kind {
             _ if unit.is_empty() => Ok(()),
-            Kind::Split | Kind::Cut => write!(out, " {unit} n{}", self.amount),
+            kind if kind.names_other_node() => write!(out, " {unit} n{}", self.amount),
             _ => write!(out, " {unit} {}", self.amount),
         }
     }
@@ -285,7 +304,7 @@ mod tests {
     #[test]
     fn a_mistake_is_reported_with_its_line_and_the_alternatives() {
         let error = |text: &str| format!("{:#}", text.parse::<Plan>().unwrap_err());
-        assert!(error("seed 1\nat 5 kil n1").starts_with("line 2: at 5 kil n1: the faults are: kill, stop"));
+        assert!(error("seed 1\nat 5 kil n1").starts_with("line 2: at 5 kil n1: the faults are: kill, crash"));
         assert!(error("at 5 kill n8").contains("`n1` to `n7`"));
         assert!(error("at 5 kill n1 percent 3").contains("`steps NUMBER`"));
         assert!(error("seed 1").contains("`nodes` is missing"));

@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 /// Each bug of `flotilla_storage::planted` that concerns the metadata, and the rules that it may break first.
-const BUGS: [(&str, &[&str]); 10] = [
+const BUGS: [(&str, &[&str]); 11] = [
     ("AcknowledgeBeforeSync", &["I9:"]),
     ("ForgetVote", &["I9:"]),
     ("ReadWithoutBarrier", &["I2:"]),
@@ -16,6 +16,7 @@ const BUGS: [(&str, &[&str]); 10] = [
     ("RaiseLevelEarly", &["I29:"]),
     ("TrustMoves", &["I12: a copy", "I10, I12:", "the cluster heals"]),
     ("IgnoreSickness", &["two nodes keep working"]),
+    ("TrustOneWitness", &["a leader that a majority hears stays"]),
 ];
 
 /// Returns whether all bugs are found.
@@ -25,7 +26,7 @@ pub(crate) fn find_all() -> Result<bool> {
     for (bug, rules) in BUGS {
         let mut search = Command::new(std::env::current_exe()?);
         match bug {
-            "IgnoreSickness" => search.arg("sick"),
+            "IgnoreSickness" | "TrustOneWitness" => search.arg("sick"),
             _ => search.args(["search", "--from", "0", "--seeds", "2000", "--no-shrink"]),
         };
         search.env("PLANTED_BUG", bug);

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_raft::network::{Call, CallError};
-use flotilla_raft::{Consensus, Options, machine};
+use flotilla_raft::{Caller, Consensus, Options, machine};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::confirmations::unsynced;
@@ -87,17 +87,20 @@ impl Process {
             Content::Request { node, call, body } => (node, call, body),
             Content::Response(_) if self.host.history.now_ms() < self.host.deaf_until_ms => return,
             Content::Response(response) => return drop(caller.map(|caller| caller.send(response))),
+            Content::Closed => {
+                return self.spawn(|_, consensus| async move { consensus.connection_closed(from as u64) });
+            }
         };
         self.spawn(|host, consensus| async move {
             if call == Call::Transfer {
                 host.record(Event::HandOver(host.id));
             }
-            let ip = Some(host.dns.ip_of(from));
+            let origin = Caller { address: Some(host.dns.ip_of(from)), connection: from as u64 };
             let arrived_at = host.machine();
             let refused = |status, reason: String| CallError::Refused { status, reason };
             let response = match node.is_none_or(|node| node == host.id.0) {
-                true if call == Call::Vitals && !host.has_vitals => Err(refused(404, "unknown call".into())),
-                true => consensus.serve(call, &body, ip).await.map_err(|problem| refused(503, problem.to_string())),
+                true if call == Call::Testify && !host.testifies => Err(refused(404, "unknown call".into())),
+                true => consensus.serve(call, &body, origin).await.map_err(|problem| refused(503, problem.to_string())),
                 false => Err(refused(421, "this is another node".into())),
             };
             // A copy whose log does not have its address yet introduces itself, and is pinged there in return.

@@ -9,14 +9,18 @@ use crate::search;
 const BEGINS_MS: u64 = 4000;
 const LASTS_MS: u64 = 30_000;
 
-/// Every set of cuts that leaves two nodes connected both ways, and each fault of a disk on each node.
+/// Every set of lost or refused calls that leaves two nodes connected both ways, each fault of a disk on each node, and
+/// faults of the leader that come and go.
 pub(crate) fn plans(seed: u64) -> Vec<Plan> {
     let fault = |kind, target, amount| Fault { at_ms: BEGINS_MS, kind, target, for_ms: LASTS_MS, amount };
     let leaves_a_pair = |links: &i64| {
         [(1, 2), (1, 3), (2, 3)].into_iter().any(|(a, b)| !is_cut(*links, 1, a, b) && !is_cut(*links, 1, b, a))
     };
     let cuts = (1..1 << LINKS.len()).filter(leaves_a_pair);
-    let mut faults: Vec<Fault> = cuts.map(|links| fault(Kind::CutCalls, Target::Leader, links)).collect();
+    let mut faults = vec![fault(Kind::FlapCalls, Target::Leader, 0), fault(Kind::FlapDisk, Target::Leader, 0)];
+    for links in cuts {
+        faults.extend([fault(Kind::CutCalls, Target::Leader, links), fault(Kind::RejectCalls, Target::Leader, links)]);
+    }
     for node in (1..=3).map(Target::Node) {
         faults.extend([fault(Kind::ThrottleDisk, node, 800), fault(Kind::HangDisk, node, 0)]);
     }

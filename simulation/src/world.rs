@@ -207,7 +207,7 @@ impl World {
             machine: number.into(),
             is_twin: (number == TWIN).into(),
             was_member: self.twin_was_member,
-            has_vitals: highest == NEWEST,
+            testifies: highest == NEWEST,
             id,
             address,
             dns: self.dns.clone(),

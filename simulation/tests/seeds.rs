@@ -54,6 +54,20 @@ fn a_new_leader_does_not_wait_again_for_the_node_that_has_created_the_cluster() 
     Ok(())
 }
 
+/// This also notices if a later openraft no longer lets a follower hand leadership to itself.
+#[test]
+fn a_leader_is_replaced_as_soon_as_a_majority_has_lost_it() -> Result<()> {
+    for (name, within_s) in [("leader-crashes", 0.06), ("leader-falls-silent", 0.6)] {
+        let scenario = format!("{}/scenarios/{name}.scenario", env!("CARGO_MANIFEST_DIR"));
+        let history = simulation(&["run", &scenario, "--verbose"])?;
+        let times = history.lines().filter(|line| line.contains(" leads in term "));
+        let mut times = times.filter_map(|line| line.split_whitespace().next()?.parse::<f64>().ok());
+        let elected = times.find(|seconds| *seconds > 5.0).context("no election")?;
+        ensure!(elected < 5.0 + within_s, "{name}: a new leader after {elected} s");
+    }
+    Ok(())
+}
+
 #[test]
 #[ignore = "slow"]
 fn scenarios_that_once_failed_keep_all_promises() -> Result<()> {

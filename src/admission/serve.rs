@@ -77,6 +77,9 @@ pub(crate) async fn readyz(admission: Arc<Admission>) -> HttpResponse {
     if let Some(ailment) = admission.consensus.why_unfit() {
         return HttpResponse::ServiceUnavailable().body(format!("this node is unfit, because {ailment}\n"));
     }
+    if !admission.is_readable_within(PROBE_TIMEOUT / 2).await {
+        return HttpResponse::ServiceUnavailable().body(format!("{UNREADABLE}\n"));
+    }
     // Must check by itself: once this fails, the node receives no reviews that would update the result.
     let is_stale = admission.catch_up(PROBE_TIMEOUT).await;
     match blocking(move || admission.standing(is_stale).refusal).await {
@@ -132,11 +135,15 @@ async fn review(
         Ok(Err(error)) => return Err(error.error_response()),
         Err(_) => return Err(HttpResponse::RequestTimeout().body("the body did not arrive in time\n")),
     };
-    let left = limit.mul_f64(DECIDED_WITHIN).saturating_sub(began.elapsed());
-    let decided = timeout(left, decide(admission, webhook, caller, limit / 4, body.clone(), memory)).await;
-    let (reply, unavailable) = decided.unwrap_or_else(|_| {
-        (without_decision(webhook, &body, "there was no decision within the time limit; retry"), None)
-    });
+    let (reply, unavailable) = if admission.is_readable_within(limit / 8).await {
+        let left = limit.mul_f64(DECIDED_WITHIN).saturating_sub(began.elapsed());
+        let decided = timeout(left, decide(admission, webhook, caller, limit / 4, body.clone(), memory)).await;
+        decided.unwrap_or_else(|_| {
+            (without_decision(webhook, &body, "there was no decision within the time limit; retry"), None)
+        })
+    } else {
+        (without_decision(webhook, &body, UNREADABLE), Some(UNREADABLE.to_owned()))
+    };
     match reply {
         Reply::BadRequest(reason) => {
             tracing::warn!(target: "flotilla::admission", ?webhook, reason, "received an invalid review");
@@ -246,6 +253,10 @@ fn log(answer: &WebhookAnswer, took: Duration) {
 }
 
 impl Admission {
+    async fn is_readable_within(&self, limit: Duration) -> bool {
+        timeout(limit, self.consensus.wait_until_readable()).await.unwrap_or(false)
+    }
+
     /// Waits until the API server no longer sends reviews to this stopping node.
     pub(crate) async fn drain(&self) {
         let began = Instant::now();

@@ -43,6 +43,7 @@ async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
 async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
     Err(HttpError::unavailable(match node.consensus.incompatible_peer() {
         _ if let Some(ailment) = node.consensus.why_unfit() => format!("this node is unfit, because {ailment}"),
+        _ if node.consensus.reads_hang() => "the storage of this node hangs".into(),
         _ if node.readiness.is_ready() => return Ok("ready\n"),
         _ if node.readiness.is_stopping() => "stopping".into(),
         Some(reason) => reason,

@@ -144,6 +144,7 @@ pub(crate) fn raise_file_limit() {
 
 fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<ServerHandle> {
     let secret = node.secret.clone();
+    let consensus = node.consensus.clone();
     let tls = node.secret.server_config()?;
     let app = move || App::new().app_data(node.clone()).wrap(from_fn(peer_api::guard)).configure(peer_api::routes);
     let server = HttpServer::new(app)
@@ -152,7 +153,10 @@ fn serve_peers(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Server
         .max_connections(PEER_CONNECTIONS_MAX / workers())
         .tcp_nodelay(true)
         .disable_signals()
-        .on_connect(move |connection, data| secret.remember(connection, data))
+        .on_connect(move |connection, data| {
+            secret.remember(connection, data);
+            data.insert(peer_api::PeerConnection::new(consensus.clone()));
+        })
         .listen_rustls_0_23(listener, tls)?;
     Ok(spawn_server(server.run()))
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::durable_file;
 use crate::error::StorageError;
+use crate::sled_lock::{batching, flushing};
 use crate::sync;
 
 /// How long to wait for sled's own lock. After this process has dropped a database, one of sled's threads may hold that
@@ -123,7 +124,7 @@ impl Database {
     /// again, but Linux reports it once for each descriptor.
     pub(crate) fn flush_checked(&self, doing: &'static str) -> Result<(), StorageError> {
         self.run(doing, |db| {
-            db.flush()?;
+            flushing(|| db.flush())?;
             Ok(self.file.sync_data()?)
         })
     }
@@ -160,7 +161,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         let db = self.db.take();
         // Dropping flushes, and sled panics if its last sync fails.
-        if catch_unwind(AssertUnwindSafe(|| drop(db))).is_err() {
+        if catch_unwind(AssertUnwindSafe(|| flushing(|| drop(db)))).is_err() {
             tracing::error!(path = %self.path.display(), "sled panicked while closing");
         }
     }
@@ -169,15 +170,17 @@ impl Drop for Database {
 /// Applies a batch. If a read fails in the middle, sled keeps the first half, and the next start would refuse the data. So
 /// the batch is repeated and flushed before the error is returned.
 pub(crate) fn apply_whole(db: &sled::Db, mut make_batch: impl FnMut() -> sled::Batch) -> sled::Result<()> {
-    let Err(error) = db.apply_batch(make_batch()) else { return Ok(()) };
-    for _ in 0..BATCH_RETRIES {
-        std::thread::sleep(RETRY_PAUSE);
-        if db.apply_batch(make_batch()).is_ok() {
-            db.flush()?;
-            break;
+    batching(|| {
+        let Err(error) = db.apply_batch(make_batch()) else { return Ok(()) };
+        for _ in 0..BATCH_RETRIES {
+            std::thread::sleep(RETRY_PAUSE);
+            if db.apply_batch(make_batch()).is_ok() {
+                db.flush()?;
+                break;
+            }
         }
-    }
-    Err(error)
+        Err(error)
+    })
 }
 
 /// Removes a page index that sled did not finish because the process was killed while it opened the database. sled 0.34

@@ -26,6 +26,7 @@ pub mod planted;
 mod pulse;
 pub mod reserve;
 mod self_test;
+mod sled_lock;
 pub mod sync;
 
 pub use blob_store::{
@@ -44,3 +45,4 @@ pub use metadata_store::{
     WritePosition, stored_row_bytes,
 };
 pub use self_test::self_test;
+pub use sled_lock::reads_blocked_for;

@@ -30,6 +30,8 @@ pub enum Bug {
     TrustMoves,
     /// Every node that runs counts as fit.
     IgnoreSickness,
+    /// One follower's word that the leader is gone is enough for an election.
+    TrustOneWitness,
     /// The signature of a deleted image counts as one of the newest tags.
     CountOrphansAsReleases,
     /// An import pushes a cached index as if it had all its platforms.

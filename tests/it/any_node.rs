@@ -54,7 +54,7 @@ fn every_request_of_an_upload_meets_another_node() -> Result<()> {
 }
 
 #[test]
-fn the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> Result<()> {
+fn the_upload_of_a_stopped_node_is_unavailable_at_once_and_a_new_one_works() -> Result<()> {
     on_own_cluster(async |cluster| {
         let clients = each(cluster);
         let bytes = random_bytes(&mut rand::rng(), 40_000);
@@ -77,7 +77,7 @@ fn the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> Resu
                 client.close_upload(&location, &sha256(&bytes), Bytes::new()).await?,
             ];
             for reply in replies {
-                is_error(&reply, &[404], &["BLOB_UPLOAD_UNKNOWN"])?;
+                is_error(&reply, &[503], &["UNAVAILABLE"])?;
                 ensure!(reply.took.as_millis() < 1_500, "{} took {:?}", reply.request, reply.took);
             }
         }
@@ -86,6 +86,44 @@ fn the_upload_of_a_stopped_node_is_unknown_at_once_and_a_new_one_works() -> Resu
         cluster.node(0).restart()?;
         cluster.wait_ready(SOON).await?;
         blob_everywhere(cluster, "c34/stopped", &sha256(&bytes), bytes.len()).await
+    })
+}
+
+#[test]
+fn a_large_upload_belongs_to_the_node_that_gets_its_first_bytes() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let clients = each(cluster);
+        let half = 1 << 20;
+        let bytes = random_bytes(&mut rand::rng(), 2 * half);
+
+        // This client keeps using the first location, although it gets another one.
+        let first = clients[0].open_upload("moved/kept").await?;
+        clients[1].patch(&first, None, bytes.slice(..half)).await?.expect(&[202])?;
+        clients[2].patch(&first, None, bytes.slice(half..)).await?.expect(&[202])?;
+        clients[0].close_upload(&first, &sha256(&bytes), Bytes::new()).await?.expect(&[201])?;
+
+        // A session that has bytes stays where it is.
+        let first = clients[0].open_upload("moved/stays").await?;
+        clients[0].patch(&first, None, bytes.slice(..1)).await?.expect(&[202])?;
+        clients[1].close_upload(&first, &sha256(&bytes), bytes.slice(1..)).await?.expect(&[201])?;
+        for node in cluster.nodes() {
+            ensure!(cluster.metric(node, "flotilla_upload_sessions").await? == 0.0, "{} has a session", node.name);
+        }
+
+        let first = clients[0].open_upload("moved/outlives").await?;
+        let moved = clients[1].patch(&first, None, bytes.slice(..half)).await?.expect(&[202])?.location()?;
+        let orphan = clients[0].open_upload("moved/orphan").await?;
+        cluster.node(0).kill();
+        // Only a request with the whole blob can do without the node that had the session.
+        is_error(
+            &clients[1].close_upload(&orphan, &sha256(&bytes), bytes.slice(1..)).await?,
+            &[503],
+            &["UNAVAILABLE"],
+        )?;
+        clients[1].close_upload(&orphan, &sha256(&bytes), bytes.clone()).await?.expect(&[201])?;
+        clients[2].close_upload(&moved, &sha256(&bytes), bytes.slice(half..)).await?.expect(&[201])?;
+        clients[2].pull_blob("moved/outlives", &sha256(&bytes)).await?;
+        Ok(())
     })
 }
 

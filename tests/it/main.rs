@@ -30,6 +30,7 @@ mod docker29;
 mod docs;
 mod documents;
 mod drill;
+mod elections;
 mod errors;
 mod exceptions;
 mod failover;

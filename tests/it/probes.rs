@@ -129,6 +129,31 @@ fn a_disk_that_hangs_is_a_problem_and_fails_the_liveness_probe_of_its_node_alone
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_node_whose_syncs_do_not_end_still_reads_its_state() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client().with_timeout(SOON);
+        let images = [(); 2].map(|()| chaos_tests::image::Image::random(&mut rand::rng(), &[2_000]));
+        client.push("probes/read", "v1", &images[0], chaos_tests::client::Way::Put).await?;
+        // The rows of the last push go to sled while the sync of the next one hangs.
+        let pushes = async {
+            while client.push("probes/read", "v2", &images[1], chaos_tests::client::Way::Put).await.is_ok() {}
+        };
+        let reads = async {
+            let _disk = Syncs::slow(cluster.node(0), Duration::from_secs(600))?;
+            until_ok(SOON * 2, "the storage hangs", async || probe(&client, "/healthz", 503).await).await?;
+            probe(&client, "/readyz", 200).await?;
+            probe(&client, &format!("/v2/probes/read/manifests/{}", images[0].digest), 200).await.map(drop)
+        };
+        tokio::pin!(reads);
+        tokio::select! {
+            read = &mut reads => read,
+            () = pushes => reads.await,
+        }
+    })
+}
+
+#[test]
 fn five_hundred_connections_are_made_at_once_while_a_node_is_busy() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let node = cluster.node(0);

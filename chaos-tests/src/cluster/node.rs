@@ -204,7 +204,7 @@ impl Node {
         lock(&self.child).as_mut()?.try_wait().ok()?
     }
 
-    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let mut child = lock(&self.child);
         let child = child.as_mut().with_context(|| format!("{} was never started", self.name))?;
         process::send(child, signal).with_context(|| format!("{signal:?} to {}", self.name))

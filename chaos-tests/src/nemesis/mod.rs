@@ -8,6 +8,7 @@ mod pause;
 mod sickness;
 mod stop;
 mod syncs;
+mod throttle;
 
 pub use dead_machine::DeadMachine;
 pub use full_disk::FullDisk;
@@ -17,3 +18,4 @@ pub use pause::Paused;
 pub use sickness::{Course, Sickness};
 pub use stop::stop;
 pub use syncs::Syncs;
+pub use throttle::Throttled;

@@ -25,6 +25,8 @@ const GOES_ON: usize = 10;
 enum End {
     /// SIGKILL.
     Killed,
+    /// SIGSTOP, and SIGKILL once pushes go on.
+    Frozen,
     /// SIGTERM: it hands over.
     Stopped,
 }
@@ -33,7 +35,8 @@ impl End {
     /// The promise: the median, and the longest, time without an acknowledged push.
     fn gap_limits(self) -> (Duration, Duration) {
         match self {
-            Self::Killed => (Duration::from_secs(3), Duration::from_secs(5)),
+            Self::Killed => (Duration::from_millis(500), Duration::from_secs(5)),
+            Self::Frozen => (Duration::from_secs(2), Duration::from_secs(5)),
             Self::Stopped => (Duration::from_millis(500), Duration::from_secs(3)),
         }
     }
@@ -42,6 +45,11 @@ impl End {
 /// Kills the leader that many times; prints the median and the longest gap between acknowledged pushes.
 pub async fn kill_leader(times: u32, seed: u64) -> anyhow::Result<()> {
     leader_ends(End::Killed, times, seed).await
+}
+
+/// Freezes the leader that many times, as if its machine had lost power.
+pub async fn freeze_leader(times: u32, seed: u64) -> anyhow::Result<()> {
+    leader_ends(End::Frozen, times, seed).await
 }
 
 /// Tells the leader to stop that many times: it hands over before.
@@ -69,10 +77,12 @@ async fn run(cluster: &Cluster, end: End, times: u32, seed: u64) -> anyhow::Resu
         let killed = cluster.leader().await?;
         match end {
             End::Killed => killed.kill(),
+            End::Frozen => killed.pause()?,
             End::Stopped => killed.stop().await?,
         }
         pushed_since(history, killed_at, GOES_ON).await?;
         let now = history.now();
+        killed.kill();
         let gap = longest_gap(&history.snapshot(), killed_at, now);
         gaps.push(gap);
         let acknowledged = load.pushed(began, now);

@@ -52,8 +52,10 @@ async fn run(cluster: &Cluster, other: &Path, seed: u64) -> anyhow::Result<()> {
         let leader = cluster.leader().await?;
         let from = history.now();
         let kind = if leader.name == cluster.node(0).name { "the other program" } else { "this machine's program" };
-        leader.kill();
+        // After a silence, the node with the shortest times wins. After a crash, the same one would win each time.
+        leader.pause()?;
         continues(history.now()).await?;
+        leader.kill();
         let gap = longest_gap(&history.snapshot(), from, history.now());
         println!("killed the leader {}, which ran {kind}: {gap:.2?} without an acknowledged push", leader.name);
         leader.restart()?;

@@ -1,5 +1,6 @@
 //! What a half-dead node costs the clients of the others, and that overload alone makes no node unfit.
 
+use std::any::Any;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -12,7 +13,7 @@ use crate::client::Way;
 use crate::cluster::{Cluster, Node, Options};
 use crate::fixture::on_own_cluster;
 use crate::image::{Image, random_bytes, sha256};
-use crate::nemesis::{Sickness, Slow};
+use crate::nemesis::{Cut, Sickness, Slow, Syncs, Throttled};
 use crate::wait::until_ok;
 
 /// How long the cluster may take to recover after a fault.
@@ -26,7 +27,15 @@ const LARGE_PUSHES: usize = 6;
 const FIRST_LOSS_MAX: Duration = Duration::from_secs(3);
 const LATER_FACTOR_MAX: f64 = 1.5;
 
-/// How many clients overload the cluster.
+/// How soon a leader whose fault comes and goes has handed over.
+const HANDS_OVER_WITHIN: Duration = Duration::from_secs(15);
+
+/// How long the syncs of a node take while its pulls are measured, for how long they are, and which pull has waited.
+const SLOW_SYNC: Duration = Duration::from_secs(2);
+const PULLED_FOR: Duration = Duration::from_secs(20);
+const PULL_MAX: Duration = Duration::from_millis(500);
+
+/// How many clients overload the cluster, if its nodes have whole cores.
 const OVERLOAD_CLIENTS: usize = 300;
 
 /// Measures each [`Sickness`]. Only for [`enclosed`](super::enclosed) processes.
@@ -37,6 +46,13 @@ pub async fn sick_node() -> anyhow::Result<()> {
             let (_, course) = sickness.hold(cluster).await?;
             println!("{sickness:?}: {course}");
         }
+        all_fit(cluster).await?;
+        let stalls = |leader: &Node| Ok(Box::new(Syncs::slow(leader, HEALED_WITHIN)?) as Box<dyn Any>);
+        flapping_leader(cluster, "stalls", Duration::from_millis(2500), Duration::from_millis(500), stalls).await?;
+        let uncalled = |leader: &Node| Ok(Box::new(Cut::calls(&all(cluster), &[leader])?) as Box<dyn Any>);
+        flapping_leader(cluster, "is not called", Duration::from_millis(1700), Duration::from_millis(800), uncalled)
+            .await?;
+        pulls_beside_slow_syncs(cluster).await?;
         all_fit(cluster).await?;
         large_pushes_beside_a_slow_link(cluster).await?;
         all_fit(cluster).await
@@ -55,6 +71,73 @@ pub(super) async fn all_fit(cluster: &Cluster) -> anyhow::Result<()> {
         Ok(())
     })
     .await
+}
+
+/// Pushes until the future is dropped.
+async fn keep_pushing(cluster: &Cluster, node: &Node) -> anyhow::Result<()> {
+    loop {
+        let image = Image::random(&mut rand::rng(), &[50_000]);
+        cluster.client_of(node).push("steady", "latest", &image, Way::Put).await?;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Switches a fault of the leader on and off, until another node leads.
+async fn flapping_leader(
+    cluster: &Cluster,
+    name: &str,
+    sick_for: Duration,
+    well_for: Duration,
+    fault: impl Fn(&Node) -> anyhow::Result<Box<dyn Any>>,
+) -> anyhow::Result<()> {
+    let leader = cluster.leader().await?;
+    let follower = cluster.nodes().iter().find(|node| node.name != leader.name).context("a follower")?;
+    let began = Instant::now();
+    let flaps = async {
+        loop {
+            let held = fault(leader)?;
+            tokio::time::sleep(sick_for).await;
+            drop(held);
+            tokio::time::sleep(well_for).await;
+        }
+    };
+    let hands_over = until_ok(HANDS_OVER_WITHIN, "the leader hands over", async || {
+        ensure!(cluster.metric(leader, "flotilla_raft_is_leader").await? == 0.0, "it {name} at times, and leads");
+        Ok(())
+    });
+    tokio::select! {
+        result = flaps => result,
+        result = keep_pushing(cluster, follower) => result,
+        result = hands_over => result,
+    }?;
+    println!("a leader that {name} at times hands over after {:.1?}", began.elapsed());
+    all_fit(cluster).await
+}
+
+async fn pulls_beside_slow_syncs(cluster: &Cluster) -> anyhow::Result<()> {
+    let leader = cluster.leader().await?;
+    let sick = cluster.nodes().iter().find(|node| node.name != leader.name).context("a follower")?;
+    let client = cluster.client_of(sick);
+    let blob = random_bytes(&mut rand::rng(), 100_000);
+    client.push_blob("steady", &blob, Way::Put).await?;
+    let _slow = Syncs::slow(sick, SLOW_SYNC)?;
+    let pulls = async {
+        let began = Instant::now();
+        let mut longest = Duration::ZERO;
+        while began.elapsed() < PULLED_FOR {
+            let asked = Instant::now();
+            client.pull_blob("steady", &sha256(&blob)).await?;
+            longest = longest.max(asked.elapsed());
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        println!("the longest pull by digest at a node whose syncs take {SLOW_SYNC:?}: {longest:.2?}");
+        ensure!(longest < PULL_MAX, "pulls wait for syncs");
+        Ok(())
+    };
+    tokio::select! {
+        result = keep_pushing(cluster, leader) => result,
+        result = pulls => result,
+    }
 }
 
 async fn large_pushes_beside_a_slow_link(cluster: &Cluster) -> anyhow::Result<()> {
@@ -98,16 +181,25 @@ async fn timed_push(cluster: &Cluster, node: &Node, blob: Bytes) -> anyhow::Resu
     Ok(began.elapsed())
 }
 
-/// Sends far more pushes and pulls than the nodes can serve. No node may withdraw or hand over.
-pub async fn overload(minutes: u64) -> anyhow::Result<()> {
+/// Sends far more pushes and pulls than the nodes can serve. No push may fail, and no node may withdraw or hand
+/// over. The first stall may cause an election, but no later one.
+pub async fn overload(minutes: u64, cpu_percent: Option<u32>) -> anyhow::Result<()> {
     on_own_cluster(Options::default(), async |cluster| {
         let cluster = &*cluster;
         all_fit(cluster).await?;
+        let mut limits = Vec::new();
+        let mut clients = OVERLOAD_CLIENTS;
+        if let Some(percent) = cpu_percent {
+            for node in cluster.nodes() {
+                limits.push(Throttled::to_percent(node, percent)?);
+            }
+            clients = clients * percent as usize / 100;
+        }
         let term = async || cluster.metric(cluster.node(0), "flotilla_raft_term").await;
         let first_term = term().await?;
         let end = Instant::now() + Duration::from_secs(60 * minutes);
         let (served, probes) = tokio::join!(
-            join_all((0..OVERLOAD_CLIENTS).map(|number| push_and_pull(cluster, number, end))),
+            join_all((0..clients).map(|number| push_and_pull(cluster, number, end))),
             join_all(cluster.nodes().iter().map(|node| stays_ready(cluster, node, end))),
         );
         let served = served.concat();
@@ -116,7 +208,9 @@ pub async fn overload(minutes: u64) -> anyhow::Result<()> {
         for failure in failures.iter().step_by(failed / 10 + 1) {
             println!("for example: {failure:.300}");
         }
-        println!("{} pushes with a pull, {failed} failed; {} elections", served.len(), term().await? - first_term);
+        let elections = term().await? - first_term;
+        println!("{} pushes with a pull, {failed} failed; {elections} elections", served.len());
+        ensure!(failed == 0 && elections <= 1.0, "the overload has disturbed the cluster");
         for node in cluster.nodes() {
             let log = node.log();
             ensure!(!log.contains("hands over leadership") && !log.contains("node_unfit"), "{}", node.log_tail());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_storage::planted::Bug;
+use flotilla_storage::reads_blocked_for;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
@@ -18,8 +19,8 @@ use crate::member::NodeId;
 /// How long a judgement is used. Whoever needs a later one makes it, because a disk that hangs may block any task.
 const JUDGED_EVERY: Duration = Duration::from_millis(200);
 
-/// A write to the state that has taken this long is late.
-const WRITE_LATE_AFTER: Duration = Duration::from_millis(100);
+/// Once reads of the state have been blocked for this long, new ones wait without a thread.
+const READS_LATE_AFTER: Duration = Duration::from_millis(100);
 
 /// How long one member must have failed to reach another before that is reported.
 const LINK_BROKEN_AFTER: Duration = Duration::from_secs(5);
@@ -92,15 +93,20 @@ impl Consensus {
         self.quorum_reachable() && !*self.inner.checkups.is_cut_off.borrow()
     }
 
-    /// Waits while a write to the state is so late that a read would block its thread. Returns `false` if it hangs.
+    /// Whether reads of the state have been blocked for so long that this node refuses all requests. Never blocks.
+    pub fn reads_hang(&self) -> bool {
+        reads_blocked_for() >= HANGS_AFTER
+    }
+
+    /// Waits while a read of the state would block its thread. Returns `false` if [reads hang](Self::reads_hang).
     pub async fn wait_until_readable(&self) -> bool {
-        loop {
-            let busy_for = self.inner.metadata.busy_for().unwrap_or_default();
-            if !(WRITE_LATE_AFTER..HANGS_AFTER).contains(&busy_for) {
-                return busy_for < HANGS_AFTER;
+        while reads_blocked_for() >= READS_LATE_AFTER {
+            if self.reads_hang() {
+                return false;
             }
-            tokio::time::sleep(WRITE_LATE_AFTER / 4).await;
+            tokio::time::sleep(READS_LATE_AFTER / 4).await;
         }
+        true
     }
 
     /// The median time of the last syncs of this node's disk.

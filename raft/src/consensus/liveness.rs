@@ -341,6 +341,12 @@ impl Liveness {
         if member.id != self.shared.own_id {
             let mut contacts = self.shared.contacts.lock();
             let contact = contacts.entry(member.id).or_default();
+            // A process that has just started answers late, but that says nothing about the load.
+            if let (Ok(pong), Some(last)) = (&answer, &contact.last_pong)
+                && pong.process == last.pong.process
+            {
+                node.note_delay(began.elapsed());
+            }
             match failure {
                 None => contact.round_trips.observe(began.elapsed()),
                 failure => contact.failure = failure,

@@ -5,7 +5,8 @@ use openraft::errors::RaftError;
 use openraft::raft::ReadPolicy;
 use tokio::time::Instant;
 
-use super::{Consensus, ELECTION_TIMEOUT, RETRY_EVERY, ReadError};
+use super::retries::Retries;
+use super::{Consensus, ELECTION_TIMEOUT, ReadError};
 use crate::network::{Call, ReadIndexReply};
 
 impl Consensus {
@@ -39,11 +40,12 @@ impl Consensus {
     /// Gets a read index from the leader, which may be this node.
     pub(super) async fn read_index(&self) -> Result<u64, ReadError> {
         let attempts = async {
+            let mut retries = Retries::new(self);
             while self.is_in_touch() {
                 if let Some(index) = self.ask_read_index().await {
                     return Ok(index);
                 }
-                tokio::time::sleep(RETRY_EVERY).await;
+                retries.pause().await;
             }
             Err(ReadError::NoQuorum)
         };

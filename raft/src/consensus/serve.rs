@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_storage::StorageError;
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::VoteRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -16,11 +16,22 @@ use crate::command::Proposal;
 use crate::member::NodeId;
 use crate::network::{Call, JoinReply, JoinRequest, ProposeReply, ReadIndexReply, RemoveReply};
 use crate::types::TypeConfig;
-use crate::wire::forms::{AppendForm, AppendedForm, ElectedForm, ElectionForm, TransferForm, TransferredForm};
+use crate::wire::forms::{
+    AppendForm, AppendedForm, ElectedForm, ElectionForm, TransferForm, TransferredForm, VoteForm,
+};
 use crate::wire::{self, Kind};
 
 /// How long a caller may wait for an index to be applied.
 const WAIT_APPLIED_MAX: Duration = Duration::from_secs(10);
+
+/// Where a call comes from.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller {
+    /// The IP address of the other side.
+    pub address: Option<IpAddr>,
+    /// Tells the call's connection from all others. Report its end to [`Consensus::connection_closed`].
+    pub connection: u64,
+}
 
 /// Why a request on the peer port has no answer.
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +64,8 @@ pub(super) fn stopped(problem: impl std::fmt::Display) -> ServeError {
 }
 
 impl Consensus {
-    /// Answers one call on the peer port. `from` is where its connection comes from.
-    pub async fn serve(&self, call: Call, body: &[u8], from: Option<IpAddr>) -> Result<Vec<u8>, ServeError> {
+    /// Answers one call on the peer port.
+    pub async fn serve(&self, call: Call, body: &[u8], from: Caller) -> Result<Vec<u8>, ServeError> {
         if !call.is_answered_while_held() && self.is_held() {
             return Err(ServeError::Held);
         }
@@ -62,7 +73,9 @@ impl Consensus {
         match call {
             Call::Append => {
                 self.called_by_leader();
-                let request = decode::<AppendForm>(body)?.try_into().map_err(unreadable)?;
+                let request: AppendEntriesRequest<TypeConfig> =
+                    decode::<AppendForm>(body)?.try_into().map_err(unreadable)?;
+                self.note_leader_call(request.vote, from.connection);
                 encode(&AppendedForm::from(raft.append_entries(request).await.map_err(stopped)?))
             }
             Call::Vote => {
@@ -94,6 +107,7 @@ impl Consensus {
                 self.note_vitals(caller, vitals);
                 encode(&(self.pong(caller), self.own_vitals()))
             }
+            Call::Testify => encode(&self.testify(decode::<VoteForm>(body)?.into())),
             Call::LogReport => encode(&self.log_reported(decode(body)?)),
             Call::Checksums => encode(&self.checksums()),
             Call::WaitApplied => {
@@ -102,7 +116,7 @@ impl Consensus {
                 encode(&self.wait_applied(index, limit).await)
             }
             Call::Identity => encode(&self.identity()),
-            Call::Introduce => encode(&self.introduced(decode(body)?, from).await),
+            Call::Introduce => encode(&self.introduced(decode(body)?, from.address).await),
             Call::Members => {
                 let progress = self.inner.watches.progress.borrow().clone();
                 encode(&(progress.index, progress.members.to_vec()))

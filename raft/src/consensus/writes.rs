@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::{Consensus, ELECTION_TIMEOUT, ProposeError, RETRY_EVERY};
+use super::retries::Retries;
+use super::{Consensus, ELECTION_TIMEOUT, ProposeError};
 use crate::actor;
 use crate::answer::Answer;
 use crate::command::{Command, Proposal};
@@ -18,7 +20,7 @@ use crate::member::NodeId;
 use crate::network::{Call, CallError, ProposeReply};
 use crate::receipts::{OpenReceipt, Receipt, ReceiptObserver};
 
-/// How often to check, during a call to the leader, whether it still leads.
+/// How often to check, during a call to the leader, whether it is still reachable.
 const LEADER_WATCHED_EVERY: Duration = Duration::from_millis(100);
 
 /// How long to wait for a higher level. A new cluster reaches it within a few seconds.
@@ -52,11 +54,12 @@ impl Consensus {
         let mut sent = false;
         let began = Instant::now();
         let attempts = async {
+            let mut retries = Retries::new(self);
             while self.is_in_touch() {
                 if let Some(answer) = self.attempt(&proposal, &mut sent).await {
                     return Some(answer);
                 }
-                tokio::time::sleep(RETRY_EVERY).await;
+                retries.pause().await;
             }
             None
         };
@@ -122,14 +125,17 @@ impl Consensus {
         request: &Q,
     ) -> Result<A, CallError> {
         let address = self.address_of(leader).ok_or_else(|| CallError::Unreachable("not a member".into()))?;
-        let deposed = async {
-            while self.reachable(leader) && self.leader() == Some(leader) {
+        let unreachable = async {
+            while self.reachable(leader) {
                 tokio::time::sleep(LEADER_WATCHED_EVERY).await;
             }
         };
+        let mut roles = self.raft().server_metrics();
+        let deposed = roles.wait_until(|roles| roles.current_leader != Some(leader));
         tokio::select! {
             answer = self.inner.client.call(&address, Some(leader), call, request, ELECTION_TIMEOUT) => answer,
-            () = deposed => Err(CallError::NoAnswer("the leader changed or became unreachable".into())),
+            () = unreachable => Err(CallError::NoAnswer("the leader became unreachable".into())),
+            _ = deposed => Err(CallError::NoAnswer("the leader changed".into())),
         }
     }
 

@@ -12,8 +12,6 @@ struct Trio {
     /// The callers and the nodes that they cannot call.
     cuts: Vec<(usize, usize)>,
     hanging: Vec<usize>,
-    /// The nodes of a release without vitals.
-    old: Vec<usize>,
 }
 
 impl Trio {
@@ -26,7 +24,6 @@ impl Trio {
             judgements: Default::default(),
             cuts: Vec::new(),
             hanging: Vec::new(),
-            old: Vec::new(),
         };
         trio.worst_within(2);
         trio
@@ -39,7 +36,7 @@ impl Trio {
             for other in (0..3).filter(|other| *other != own) {
                 let answers = !self.cuts.contains(&(own, other));
                 let calls = !self.cuts.contains(&(other, own));
-                let has_vitals = (answers || calls) && !self.old.contains(&other);
+                let has_vitals = answers || calls;
                 let vitals = has_vitals.then(|| before[other].vitals.clone());
                 signs.others.insert(other as NodeId, OtherSigns { answers, calls, vitals });
             }
@@ -93,12 +90,36 @@ fn a_node_is_only_unfit_while_it_hears_of_a_majority_that_works() {
 }
 
 #[test]
-fn under_a_leader_without_vitals_a_node_that_is_cut_off_stays_ready_and_does_not_wait() {
+fn a_fault_that_comes_and_goes_builds_up_and_rare_hiccups_do_not() {
+    for (well_s, expected) in [(1, Slow), (9, Fit)] {
+        let mut trio = Trio::new();
+        let mut worst = Fit;
+        for _ in 0..10 {
+            trio.signs[0].sync_time = Duration::from_secs(1);
+            worst = worst.max(trio.worst_within(2)[0]);
+            trio.signs[0].sync_time = Duration::ZERO;
+            trio.after(well_s);
+        }
+        assert_eq!(worst, expected);
+    }
+
     let mut trio = Trio::new();
-    trio.old = vec![0];
-    trio.cuts = vec![(0, 2)];
-    assert_eq!(trio.worst_within(30), [Fit, Fit, Slow]);
-    assert!(trio.judgements[2].is_cut_off);
+    let mut ailments = Vec::new();
+    for step in 0..40 {
+        trio.cuts = if step % 10 < 2 { vec![(1, 0), (2, 0)] } else { Vec::new() };
+        trio.step();
+        ailments.extend(trio.judgements[0].vitals.diagnosis.ailment);
+    }
+    assert_eq!(ailments.first(), Some(&Ailment::NotCalled));
+}
+
+#[test]
+fn nodes_that_have_failed_together_do_not_withdraw_when_they_recover() {
+    let mut trio = Trio::new();
+    trio.hanging = vec![0, 1, 2];
+    assert_eq!(trio.after(15), [Slow; 3]);
+    trio.hanging.clear();
+    assert_eq!(trio.worst_within(10), [Fit; 3]);
 }
 
 #[test]

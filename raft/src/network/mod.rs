@@ -22,8 +22,10 @@ pub(crate) use snapshot_copy::{COPY_SILENCE_MAX, CopyReply};
 pub(crate) use transport::Network;
 
 use crate::answer::Answer;
+use crate::fitness::Fitness;
 use crate::level::Levels;
 use crate::member::{Member, NodeId, NodeRecord};
+use crate::wire::forms::LogIdForm;
 
 /// The header with the id of the intended node, as 12 hexadecimal digits, because its address may now belong to another
 /// node.
@@ -103,10 +105,12 @@ pub enum Call {
     ConfirmMove,
     /// A [`Call::Ping`] with which both nodes also tell each other how fit they are.
     Vitals,
+    /// Asks whether the called node has lost its leader, too.
+    Testify,
 }
 
 impl Call {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -129,6 +133,7 @@ impl Call {
         Self::Announce,
         Self::ConfirmMove,
         Self::Vitals,
+        Self::Testify,
     ];
 
     /// The last segment of the call's path.
@@ -156,6 +161,7 @@ impl Call {
             Self::Announce => "announce",
             Self::ConfirmMove => "confirm-move",
             Self::Vitals => "vitals",
+            Self::Testify => "testify",
         }
     }
 
@@ -241,6 +247,18 @@ pub struct Pong {
     pub level: u32,
     /// The levels of the state that the node's release supports.
     pub levels: Levels,
+}
+
+/// The answer to [`Call::Testify`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Testimony {
+    /// Whether the node follows the leader in question, and has found that it is gone.
+    pub(crate) is_gone: bool,
+    /// Whether the node would stand for election.
+    pub(crate) could_lead: bool,
+    pub(crate) fitness: Fitness,
+    /// The last position in the node's log.
+    pub(crate) last_log: Option<LogIdForm>,
 }
 
 /// A member's report about its log. The answer is the highest index that the member had confirmed, as far as the called

@@ -31,7 +31,16 @@ pub(super) fn check(events: &Events) -> Result<(), Violation> {
 fn during(events: &Events, fault: Fault, target: usize) -> Result<(), Violation> {
     let end_ms = fault.at_ms + fault.for_ms - ANSWERED_WITHIN_MS;
     let late = fault.at_ms + WITHDRAWS_WITHIN_MS..end_ms;
-    let is_network = fault.kind == Kind::CutCalls;
+    let is_network = matches!(fault.kind, Kind::CutCalls | Kind::RejectCalls);
+    let flaps = matches!(fault.kind, Kind::FlapCalls | Kind::FlapDisk);
+    let is_linked =
+        |other: usize| !is_cut(fault.amount, target, target, other) && !is_cut(fault.amount, target, other, target);
+    if is_network && (1..=3).any(|other| other != target && is_linked(other)) {
+        let is_election = |(at_ms, event): &&(u64, Event)| *at_ms > fault.at_ms && matches!(event, Event::Leads { .. });
+        if let Some((at_ms, election)) = events.iter().take_while(|(at_ms, _)| *at_ms < end_ms).find(is_election) {
+            return broken(*at_ms, "a leader that a majority hears stays", election.to_string());
+        }
+    }
     let demanded = if is_network { fault.at_ms + WORKS_WITHIN_MS..end_ms } else { late.clone() };
     let works = |machine: &usize| {
         let replies = prompt_replies(events, *machine, &demanded);
@@ -44,7 +53,8 @@ fn during(events: &Events, fault: Fault, target: usize) -> Result<(), Violation>
         return broken(end_ms, "two nodes keep working", format!("only the machines {working:?} did"));
     }
 
-    for machine in sick {
+    // A node whose fault comes and goes may well serve its own clients.
+    for machine in sick.into_iter().filter(|_| !flaps) {
         let is_apart = |other: &usize| {
             is_cut(fault.amount, target, machine, *other) && is_cut(fault.amount, target, *other, machine)
         };
@@ -74,7 +84,7 @@ fn during(events: &Events, fault: Fault, target: usize) -> Result<(), Violation>
         }
     }
     if !is_network && leader == Some(target) {
-        return broken(end_ms, "a leader with a sick disk hands over", format!("n{target} still leads"));
+        return broken(end_ms, "a sick leader hands over", format!("n{target} still leads"));
     }
     Ok(())
 }

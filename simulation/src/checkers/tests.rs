@@ -157,5 +157,5 @@ fn a_sick_node_must_withdraw_while_the_others_work() {
     assert_eq!(rule(&[1], &[withdraws(9000)]), "two nodes keep working");
     assert_eq!(rule(&[1, 2], &[withdraws(16_000)]), "a node that cannot serve withdraws");
     assert_eq!(rule(&[1, 2], &[withdraws(9000), leads(18_000, 1)]), "leadership settles");
-    assert_eq!(rule(&[1, 2], &[leads(0, 3), withdraws(9000)]), "a leader with a sick disk hands over");
+    assert_eq!(rule(&[1, 2], &[leads(0, 3), withdraws(9000)]), "a sick leader hands over");
 }

@@ -17,7 +17,7 @@ use super::{Machine, TWIN, World};
 use crate::disk::Disk;
 use crate::dns::address_of;
 use crate::history::{Event, Id};
-use crate::network::Disturbance;
+use crate::network::{Content, Disturbance, Message};
 use crate::plan::{Fault, Kind, NODES_MAX, Target};
 use crate::process::Process;
 
@@ -28,6 +28,10 @@ const RETRY_TIMEOUT_MS: u64 = 5000;
 /// The members report to each other every second how far they have confirmed the log. After this long without faults,
 /// all of them can tell an older disk (invariant I11).
 const CALM_MS: u64 = 2500;
+
+/// The period of [`Kind::FlapDisk`], and for how long the disk stalls in each.
+const FLAP_PERIOD_MS: u64 = 3000;
+const FLAP_STALLED_MS: u64 = 2500;
 
 /// The faults that are not over.
 #[derive(Default)]
@@ -69,6 +73,10 @@ impl World {
             for (fault, number) in ongoing.hardware.extract_if(.., |(fault, _)| fault.at_ms + fault.for_ms <= now_ms) {
                 self.machines.get(&number).into_iter().for_each(|machine| set_hardware(machine, fault.kind, 0));
             }
+            for (fault, number) in ongoing.hardware.iter().filter(|(fault, _)| fault.kind == Kind::FlapDisk) {
+                let sync_ms = if (now_ms - fault.at_ms) % FLAP_PERIOD_MS < FLAP_STALLED_MS { i64::MAX } else { 0 };
+                self.machines.get(number).into_iter().for_each(|machine| set_hardware(machine, fault.kind, sync_ms));
+            }
             self.tick();
         }
         let never_restored = ongoing.copy.map(|(_, fault)| fault);
@@ -96,7 +104,9 @@ impl World {
         if !matches!(fault.kind, Kind::Jump | Kind::Drift | Kind::Repeat | Kind::Upgrade | Kind::OldDisk) {
             ongoing.disturbed_until_ms = ongoing.disturbed_until_ms.max(until_ms);
         }
-        if (Kind::Isolate..=Kind::Repeat).contains(&fault.kind) || fault.kind == Kind::CutCalls {
+        if (Kind::Isolate..=Kind::Repeat).contains(&fault.kind)
+            || (Kind::CutCalls..=Kind::FlapCalls).contains(&fault.kind)
+        {
             let machine = (named != Target::All).then_some(targets[0]);
             self.network.disturb(Disturbance { kind: fault.kind, machine, amount: fault.amount, until_ms });
             return true;
@@ -125,7 +135,7 @@ impl World {
                 !self.has_old_disk(ongoing) && targets.iter().all(|number| is_free(number) && has_cluster(number))
             }
             // The others only remember in memory that a disk is an older copy.
-            Kind::Kill | Kind::Stop | Kind::Move | Kind::Release => !self.has_old_disk(ongoing),
+            Kind::Kill | Kind::Crash | Kind::Stop | Kind::Move | Kind::Release => !self.has_old_disk(ongoing),
             // The time of the state follows the majority of the clocks.
             Kind::Jump | Kind::Drift => is_one && ongoing.wrong_clock.is_none_or(|number| number == targets[0]),
             Kind::Join => !members.is_empty() && self.free_machine().is_some(),
@@ -148,19 +158,27 @@ impl World {
         let (Some(machine), until_ms) = (self.machines.get_mut(&number), fault.at_ms + fault.for_ms) else { return };
         let node = machine.id();
         let process = machine.process.as_mut();
-        if matches!(fault.kind, Kind::Kill | Kind::Stop | Kind::Move | Kind::Readdress | Kind::Release | Kind::LoseDisk)
-        {
+        if matches!(
+            fault.kind,
+            Kind::Kill | Kind::Crash | Kind::Stop | Kind::Move | Kind::Readdress | Kind::Release | Kind::LoseDisk
+        ) {
             machine.down_until_ms = machine.down_until_ms.max(until_ms);
         }
         match (fault.kind, process) {
             (Kind::Kill, Some(process)) => process.host.power.fail_after(fault.amount.unsigned_abs()),
+            (Kind::Crash, Some(_)) => {
+                self.kill(number);
+                for to in self.machines.keys().copied() {
+                    self.network.send(Message { from: number, to, content: Content::Closed, caller: None });
+                }
+            }
             (Kind::Freeze, Some(process)) => process.frozen_until_ms = until_ms,
             (Kind::Stop, Some(process)) => process.controls.stop.notify_one(),
             (Kind::Release, process) => {
                 process.into_iter().for_each(|process| process.controls.stop.notify_one());
                 machine.highest = fault.amount as u32;
             }
-            (Kind::HangDisk, _) => {
+            (Kind::HangDisk | Kind::FlapDisk, _) => {
                 set_hardware(machine, fault.kind, i64::MAX);
                 ongoing.hardware.push((fault, number));
             }
@@ -311,7 +329,7 @@ pub(super) fn set_hardware(machine: &Machine, kind: Kind, amount: i64) {
     if kind == Kind::SlowDisk {
         return hardware.slow_sync_ms.store(amount.unsigned_abs(), Relaxed);
     }
-    if matches!(kind, Kind::ThrottleDisk | Kind::HangDisk) {
+    if matches!(kind, Kind::ThrottleDisk | Kind::HangDisk | Kind::FlapDisk) {
         return hardware.sync_min_ms.store(amount.unsigned_abs(), Relaxed);
     }
     hardware.ahead_ms.store(if kind == Kind::Jump { amount.saturating_mul(1000) } else { 0 }, Relaxed);

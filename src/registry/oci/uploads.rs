@@ -1,7 +1,8 @@
 //! Upload sessions over HTTP: open, send bytes, query, finish, cancel.
 //!
-//! A session belongs to the node that opened it. Requests that reach another node are forwarded to it as a stream
-//! ([`forward`]), and arrive here again through the peer port.
+//! A session belongs to the node that opened it, unless its first bytes arrive at another one, and are many. Requests
+//! that reach any other node are forwarded to the owner as a stream ([`forward`]), and arrive here again through the
+//! peer port.
 
 pub(super) mod content_range;
 mod forward;
@@ -10,8 +11,8 @@ use std::sync::Arc;
 
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue, LOCATION, RANGE};
 use actix_web::http::{Method, StatusCode};
-use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
-use flotilla_raft::RepositoryName;
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError as _, web};
+use flotilla_raft::{Fitness, NodeId, RepositoryName};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -24,10 +25,21 @@ use crate::http::request::{header, query, query_all};
 use crate::http::{checked, decimal};
 use crate::registry::uploads::{OneRequest, Session, SessionGuard, UploadError, Uploads, upload_id};
 use content_range::ChunkRange;
-use forward::Forwarded;
 
 /// The session's id, for clients that do not read it from `Location`.
 const DOCKER_UPLOAD_UUID: HeaderName = HeaderName::from_static("docker-upload-uuid");
+
+/// A node takes over a session if its first body may have this many bytes. A smaller one is forwarded as quickly.
+const TAKEN_OVER_FROM_BYTES: u64 = 1 << 20;
+
+/// Whether this node continues the session of another one.
+enum TakeOver {
+    None,
+    /// The owner has ended its session, which had no bytes. This is the id of the new one.
+    Agreed(Uuid),
+    /// The owner does not answer, but the request says that it begins with the blob's first byte, or has its digest.
+    Orphan(Arc<Session>),
+}
 
 /// `POST /v2/<name>/blobs/uploads/`: opens a session, or stores the whole blob at once with `?digest=`. The caller has
 /// already tried to mount the blob.
@@ -70,7 +82,7 @@ pub(crate) async fn start(
 /// `PATCH`, `PUT`, `GET`, `HEAD` and `DELETE` of `/v2/<name>/blobs/uploads/<id>`, for a session on any node.
 ///
 /// # Errors
-/// 404 if the session's node cannot be reached. [`http_error`] lists the errors of the upload itself.
+/// 503 if the session's node cannot be reached. [`http_error`] lists the errors of the upload itself.
 pub(crate) async fn session(
     uploads: &Uploads,
     request: &HttpRequest,
@@ -80,22 +92,21 @@ pub(crate) async fn session(
 ) -> Result<HttpResponse, HttpError> {
     let id = id.parse().map_err(|_| unknown())?;
     let owner = upload_id::owner(&id).ok_or_else(unknown)?;
-    if owner == uploads.blobs().node_id() {
-        return serve_locally(uploads, request, &repository, id, payload).await;
-    }
-
-    match forward::forward(uploads, request, &repository, id, owner, payload).await? {
-        Forwarded::Answered(response) => Ok(response),
-        _ if request.method() != Method::PUT => Err(unknown()),
-        Forwarded::Unreachable => finish_retry(uploads, request, &repository, unknown()).await,
-        Forwarded::Interrupted => {
-            let message = "lost the connection to the upload's node, which may still finish the upload; try again";
-            finish_retry(uploads, request, &repository, HttpError::unavailable(message)).await
+    match take_over(uploads, request, &repository, id, owner).await? {
+        TakeOver::None => serve_at_owner(uploads, request, &repository, id, payload).await,
+        TakeOver::Agreed(id) => serve_locally(uploads, request, &repository, id, payload).await,
+        TakeOver::Orphan(session) => {
+            let response = serve_locally(uploads, request, &repository, session.id(), payload).await;
+            if response.is_err() {
+                session.cancel();
+            }
+            // If the digest does not match, the lost node had the first bytes.
+            response.map_err(|error| if error.status_code() == StatusCode::BAD_REQUEST { lost() } else { error })
         }
     }
 }
 
-/// Handles a request that another node has forwarded. The request is never forwarded again.
+/// Handles a request that another node has forwarded, or with `POST`, its request to take a session over.
 pub(crate) async fn forwarded(
     uploads: Uploads,
     request: HttpRequest,
@@ -103,7 +114,70 @@ pub(crate) async fn forwarded(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let (repository, id) = path.into_inner();
-    serve_locally(&uploads, &request, &repository.parse()?, id, payload).await
+    let repository = repository.parse()?;
+    if request.method() != Method::POST {
+        return serve_at_owner(&uploads, &request, &repository, id, payload).await;
+    }
+    let successor = query(&request, "successor").and_then(|id| id.parse().ok()).ok_or_else(unknown)?;
+    let session = uploads.find_session(&repository, id).map_err(|error| http_error(error, None))?;
+    let status = if uploads.hand_over(&session, successor) { StatusCode::NO_CONTENT } else { StatusCode::CONFLICT };
+    Ok(HttpResponse::new(status))
+}
+
+/// Continues another node's session on this one, if the request has its first bytes. They then take no detour, and the
+/// upload no longer depends on that node.
+async fn take_over(
+    uploads: &Uploads,
+    request: &HttpRequest,
+    repository: &RepositoryName,
+    id: Uuid,
+    owner: NodeId,
+) -> Result<TakeOver, HttpError> {
+    let blobs = uploads.blobs();
+    let is_closing = request.method() == Method::PUT;
+    let has_bytes = (is_closing || request.method() == Method::PATCH) && forward::has_body(request);
+    if owner == blobs.node_id() || !has_bytes || chunk_length(request, 0).is_err() {
+        return Ok(TakeOver::None);
+    }
+    let is_large = content_length(request).is_none_or(|bytes| bytes >= TAKEN_OVER_FROM_BYTES);
+    let gains = is_large && blobs.consensus().fitness_of(blobs.node_id()) == Fitness::Fit;
+    if (!gains && blobs.consensus().reachable(owner)) || blobs.require_room().await.is_err() {
+        return Ok(TakeOver::None);
+    }
+
+    let uploader = PoolClient::current().ok_or_else(HttpError::internal)?.holder;
+    let Ok(successor) = uploads.open_session(repository, uploader).await else { return Ok(TakeOver::None) };
+    match forward::ask_for_session(uploads, repository, id, owner, successor.id()).await {
+        Some(StatusCode::NO_CONTENT) => Ok(TakeOver::Agreed(successor.id())),
+        Some(_) => {
+            successor.cancel();
+            Ok(TakeOver::None)
+        }
+        None if is_closing || request.headers().contains_key(CONTENT_RANGE) => Ok(TakeOver::Orphan(successor)),
+        None => {
+            successor.cancel();
+            Err(lost())
+        }
+    }
+}
+
+/// Handles a request here or forwards it, depending on who has its session now.
+async fn serve_at_owner(
+    uploads: &Uploads,
+    request: &HttpRequest,
+    repository: &RepositoryName,
+    id: Uuid,
+    payload: web::Payload,
+) -> Result<HttpResponse, HttpError> {
+    let id = uploads.successor_of(id).unwrap_or(id);
+    let owner = upload_id::owner(&id).ok_or_else(unknown)?;
+    if owner == uploads.blobs().node_id() {
+        return serve_locally(uploads, request, repository, id, payload).await;
+    }
+    if let Some(response) = forward::forward(uploads, request, repository, id, owner, payload).await? {
+        return Ok(response);
+    }
+    if request.method() == Method::PUT { finish_retry(uploads, request, repository, lost()).await } else { Err(lost()) }
 }
 
 /// Handles a request for a session that belongs to this node.
@@ -270,6 +344,11 @@ fn unknown() -> HttpError {
         Code::BlobUploadUnknown,
         "no such upload session in this repository: it may have expired or been ended to make room; start the upload again",
     )
+}
+
+/// The answer for a session whose node has died. Clients would take a 404 as final.
+fn lost() -> HttpError {
+    HttpError::unavailable("the node that has this upload does not answer; start the upload again")
 }
 
 /// Converts the error of an upload. If the session is busy or a chunk has the wrong offset, the response also reports

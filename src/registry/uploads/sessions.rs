@@ -9,6 +9,7 @@ use std::time::Duration;
 use flotilla_raft::{RepositoryName, Tasks, actor};
 use flotilla_storage::StorageError;
 use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use rustix::process::{Resource, getrlimit};
 use uuid::Uuid;
 
@@ -28,9 +29,14 @@ const SWEEP_EVERY: Duration = Duration::from_secs(15);
 /// The shortest pause between two searches for expired sessions, however short the configured timeouts are.
 const SWEEP_PAUSE_MIN: Duration = Duration::from_millis(100);
 
+/// For how many sessions a node remembers which other node has taken them over.
+const MOVED_MAX: usize = 10_000;
+
 /// The sessions that this node owns.
 pub(super) struct Sessions {
     table: Mutex<HashMap<Uuid, Arc<Session>>>,
+    /// The new ids of sessions that other nodes have taken over, for clients that keep using the first one.
+    moved: Cache<Uuid, Uuid>,
     memory: Budget,
     /// Whether bytes were refused for lack of space since the last sweep.
     was_disk_full: AtomicBool,
@@ -44,6 +50,7 @@ impl Default for Sessions {
         let shortage = Shortage::of(Pool::Uploads);
         Self {
             table: Mutex::default(),
+            moved: Cache::new(MOVED_MAX),
             memory: Budget::new(MEMORY_MAX),
             was_disk_full: AtomicBool::default(),
             turns: Turns::up_to(1, shortage.clone()),
@@ -65,7 +72,7 @@ fn idle_files_max() -> usize {
 fn end_idle_session(table: &mut HashMap<Uuid, Arc<Session>>, session: &Session) -> bool {
     let Some(content) = session.end_if_idle() else { return false };
     table.remove(&session.id());
-    tracing::debug!(upload = %session.id(), repository = %session.repository(), "ended an idle upload to make room");
+    tracing::debug!(upload = %session.id(), repository = %session.repository(), "ended an idle upload");
     if matches!(content, SessionContent::File(_)) {
         tokio::task::spawn_blocking(move || drop(content));
     }
@@ -167,6 +174,22 @@ impl Uploads {
             |session: &&Arc<Session>| session.repository() == repository && *session.actor() == actor::current();
         let session = table.get(&id).filter(is_own);
         session.cloned().ok_or(UploadError::Unknown)
+    }
+
+    /// Ends a session that has no bytes yet, because another node continues it under the id `successor`. Returns whether
+    /// it did.
+    pub(crate) fn hand_over(&self, session: &Session, successor: Uuid) -> bool {
+        let mut table = self.sessions.table.lock();
+        let is_ended = session.offset() == 0 && end_idle_session(&mut table, session);
+        if is_ended {
+            self.sessions.moved.insert(session.id(), successor);
+        }
+        is_ended
+    }
+
+    /// The id under which another node continues a session of this one.
+    pub(crate) fn successor_of(&self, id: Uuid) -> Option<Uuid> {
+        self.sessions.moved.get(&id)
     }
 
     /// Whether a client has used a session of this node in the last few seconds. A stopping node only waits for

@@ -17,6 +17,7 @@ use crate::node::Node;
 
 #[cfg(any(fuzzing, test))]
 pub(crate) use blobs::parse_range;
+pub(crate) use raft::PeerConnection;
 pub(crate) use routes::routes;
 
 /// The middleware of the peer port.

@@ -1,14 +1,35 @@
 //! Serves the Raft group's calls on the peer port.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::BytesMut;
-use flotilla_raft::ServeError;
 use flotilla_raft::network::Call;
 use flotilla_raft::wire::MESSAGE_MAX;
+use flotilla_raft::{Caller, Consensus, ServeError};
 use futures::StreamExt;
 
 use crate::node::Node;
+
+/// Lives as long as a connection to the peer port, so that a follower learns at once when its leader's process ends.
+pub(crate) struct PeerConnection {
+    number: u64,
+    consensus: Consensus,
+}
+
+impl PeerConnection {
+    pub(crate) fn new(consensus: Consensus) -> Self {
+        static OPENED: AtomicU64 = AtomicU64::new(1);
+        Self { number: OPENED.fetch_add(1, Ordering::Relaxed), consensus }
+    }
+}
+
+impl Drop for PeerConnection {
+    fn drop(&mut self) {
+        self.consensus.connection_closed(self.number);
+    }
+}
 
 pub(super) async fn call(
     request: HttpRequest,
@@ -21,7 +42,10 @@ pub(super) async fn call(
     };
     match read_message(body).await {
         Ok(body) => {
-            let from = request.peer_addr().map(|from| from.ip());
+            let from = Caller {
+                address: request.peer_addr().map(|from| from.ip()),
+                connection: request.conn_data::<PeerConnection>().map_or(0, |connection| connection.number),
+            };
             response(node.consensus.serve(call, &body, from).await)
         }
         Err(error) => HttpResponse::BadRequest().body(error),

@@ -13,6 +13,7 @@ use super::sentinel::{self, Mark};
 use crate::database::apply_whole;
 use crate::error::StorageError;
 use crate::planted::Bug;
+use crate::sled_lock::flushing;
 
 /// How many rows one batch of a truncation removes.
 const TRUNCATE_BATCH_ROWS: usize = 1024;
@@ -102,7 +103,7 @@ impl Writer<'_> {
         };
         let began = std::time::Instant::now();
         if !Bug::AcknowledgeBeforeSync.is_planted() {
-            self.shared.database.run("flushing the log", |db| db.flush())?;
+            self.shared.database.run("flushing the log", |db| flushing(|| db.flush()))?;
         }
         self.shared.sync_times.observe(began.elapsed());
         self.shared.probe.observe(began.elapsed());

@@ -2,6 +2,7 @@
 //! and comes back from each, and its digest is the same everywhere. Then the same through a balancer
 //! without affinity.
 
+mod node_death;
 mod proxies;
 mod stores;
 
@@ -47,8 +48,7 @@ async fn every_client_logs_in_with_a_token_from_the_browser_through_a_balancer_w
 }
 
 /// The leader is killed in the middle of each client's push, and nobody helps the client. Its requests and logins go in
-/// turn to the nodes that do not lead: what is on the dying node itself breaks off, and skopeo, for one, does not try
-/// again.
+/// turn to the nodes that do not lead, because these clients need not be recent enough to retry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn logins_and_pushes_of_clients_survive_the_death_of_the_leader() {

@@ -72,7 +72,17 @@ impl Stores {
         Ok(())
     }
 
-    fn path(&self, below: &str) -> PathBuf {
+    /// Prefers the programs in these folders of the test tools to those of the machine.
+    pub(super) fn prefer(&mut self, folders: &[&str]) -> anyhow::Result<()> {
+        for folder in folders {
+            let folder = tools::folder()?.join(folder);
+            ensure!(folder.is_dir(), "{} is missing: run `make tools`", folder.display());
+            self.search_path = format!("{}:{}", folder.display(), self.search_path);
+        }
+        Ok(())
+    }
+
+    pub(super) fn path(&self, below: &str) -> PathBuf {
         self.home.path().join(below)
     }
 
@@ -96,8 +106,8 @@ impl Stores {
 
     /// Starts a client; what it prints goes to files of the home folder.
     pub(super) fn begin<S: AsRef<OsStr>>(&self, program: &str, arguments: &[S]) -> anyhow::Result<Child> {
-        let out = File::create(self.path("stdout"))?;
-        let err = File::create(self.path("stderr"))?;
+        let out = File::create(self.path(&format!("{program}.out")))?;
+        let err = File::create(self.path(&format!("{program}.err")))?;
         let mut command = self.command(program);
         command.args(arguments).stdout(out).stderr(err);
         process::spawn(command).with_context(|| program.to_owned())
@@ -106,8 +116,8 @@ impl Stores {
     /// Runs a client to its end; what it printed.
     pub(super) fn call(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let line = format!("{program} {}", arguments.join(" "));
-        let out = self.path("stdout");
-        let err = self.path("stderr");
+        let out = self.path(&format!("{program}.out"));
+        let err = self.path(&format!("{program}.err"));
         let mut child = self.begin(program, arguments)?;
         let status = end_of(&mut child, CALL_LIMIT)?;
         if status.is_none_or(|status| !status.success()) {

@@ -45,17 +45,8 @@ const REQUEST_HEADERS: [HeaderName; 3] = [CONTENT_LENGTH, CONTENT_RANGE, CONTENT
 const RESPONSE_HEADERS: [HeaderName; 7] =
     [LOCATION, RANGE, DOCKER_UPLOAD_UUID, DOCKER_CONTENT_DIGEST, FLOTILLA_REVISION, CONTENT_TYPE, RETRY_AFTER];
 
-/// The result of forwarding a request.
-pub(super) enum Forwarded {
-    /// The owner's response.
-    Answered(HttpResponse),
-    /// The owner is not a member or cannot be reached, so the session counts as lost.
-    Unreachable,
-    /// The connection was lost during the request. The owner may have processed it.
-    Interrupted,
-}
-
-/// Forwards a request to the owner of the session.
+/// Forwards a request to the owner of the session, and returns its response. `None` if the owner is not a member or does
+/// not answer. It may have processed the request nevertheless.
 ///
 /// # Errors
 /// The client's body or the owner's response did not arrive completely.
@@ -66,27 +57,49 @@ pub(super) async fn forward(
     upload: Uuid,
     owner: NodeId,
     payload: web::Payload,
-) -> Result<Forwarded, HttpError> {
-    let consensus = uploads.blobs().consensus();
-    let members = consensus.members();
-    let owner = members.iter().find(|member| member.id == owner);
-    let Some(owner) = owner else { return Ok(Forwarded::Unreachable) };
+) -> Result<Option<HttpResponse>, HttpError> {
+    let members = uploads.blobs().consensus().members();
+    let Some(owner) = members.iter().find(|member| member.id == owner) else { return Ok(None) };
     let target = UploadTarget { repository, upload, query: request.query_string() };
     let response = tokio::select! {
         response = exchange(uploads, request, &target, owner, payload) => response?,
-        outcome = until_unreachable(uploads, owner.id) => return Ok(outcome),
+        () = until_unreachable(uploads, owner.id) => return Ok(None),
     };
     match response {
-        Ok(response) => relay(response).await.map(Forwarded::Answered),
+        Ok(response) => relay(response).await.map(Some),
         Err(error) => {
             tracing::debug!(%error, %upload, "cannot forward a request to the node of its upload");
-            match error {
-                PeerError::Unreachable { source, .. } if source.is_connect() => Ok(Forwarded::Unreachable),
-                PeerError::Refused { .. } => Ok(Forwarded::Unreachable),
-                _ => Ok(Forwarded::Interrupted),
-            }
+            Ok(None)
         }
     }
+}
+
+/// Asks the owner of a session to end it, because this node continues it under the id `successor`. Returns the status of
+/// its response; `None` if it is not a member or does not answer.
+pub(super) async fn ask_for_session(
+    uploads: &Uploads,
+    repository: &RepositoryName,
+    upload: Uuid,
+    owner: NodeId,
+    successor: Uuid,
+) -> Option<StatusCode> {
+    let members = uploads.blobs().consensus().members();
+    let owner = members.iter().find(|member| member.id == owner)?;
+    let target = UploadTarget { repository, upload, query: &format!("successor={successor}") };
+    let headers = with_actor(reqwest::header::HeaderMap::new());
+    let response = tokio::select! {
+        response = uploads.blobs().peers().forward_upload(owner, reqwest::Method::POST, &target, headers, None) => response,
+        () = until_unreachable(uploads, owner.id) => return None,
+    };
+    StatusCode::from_u16(response.ok()?.status().as_u16()).ok()
+}
+
+/// Adds the name of the client, because only the client that has opened a session may use it.
+fn with_actor(mut headers: reqwest::header::HeaderMap) -> reqwest::header::HeaderMap {
+    if let Ok(actor) = reqwest::header::HeaderValue::from_bytes(actor::current().as_bytes()) {
+        headers.insert(reqwest::header::HeaderName::from_static(FLOTILLA_ACTOR), actor);
+    }
+    headers
 }
 
 /// Sends the request with its body. Returns the response as soon as it arrives, even before the end of the body.
@@ -100,10 +113,7 @@ async fn exchange(
     payload: web::Payload,
 ) -> Result<Result<reqwest::Response, PeerError>, HttpError> {
     let method = reqwest_method(request.method());
-    let mut headers = reqwest_headers(request.headers(), &REQUEST_HEADERS);
-    if let Ok(actor) = reqwest::header::HeaderValue::from_bytes(actor::current().as_bytes()) {
-        headers.insert(reqwest::header::HeaderName::from_static(FLOTILLA_ACTOR), actor);
-    }
+    let headers = with_actor(reqwest_headers(request.headers(), &REQUEST_HEADERS));
     if !has_body(request) {
         return Ok(uploads.blobs().peers().forward_upload(owner, method, target, headers, None).await);
     }
@@ -149,18 +159,14 @@ where
 }
 
 /// Returns when the node is no longer reachable.
-async fn until_unreachable(uploads: &Uploads, node: NodeId) -> Forwarded {
+async fn until_unreachable(uploads: &Uploads, node: NodeId) {
     let consensus = uploads.blobs().consensus();
     if !consensus.reachable(node) {
         sleep(FIRST_PING_WITHIN).await;
-        if !consensus.reachable(node) {
-            return Forwarded::Unreachable;
-        }
     }
     while consensus.reachable(node) {
         sleep(REACHABILITY_EVERY).await;
     }
-    Forwarded::Interrupted
 }
 
 /// Turns the owner's response into the response for the client.
@@ -184,7 +190,7 @@ async fn relay(response: reqwest::Response) -> Result<HttpResponse, HttpError> {
 }
 
 /// Whether a request has a body. It has none without a length and without chunks (RFC 9112).
-fn has_body(request: &HttpRequest) -> bool {
+pub(super) fn has_body(request: &HttpRequest) -> bool {
     let headers = request.headers();
     let empty = headers.get(CONTENT_LENGTH).is_none_or(|length| length == "0");
     !empty || headers.contains_key(actix_web::http::header::TRANSFER_ENCODING)
