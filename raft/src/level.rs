@@ -116,6 +116,9 @@ pub const WEBHOOK_KEYS: u32 = 11;
 /// An exception can accept `end-of-life`, and the scanner needs evidence to call a scan complete.
 pub const PROVEN_SCANS: u32 = 11;
 
+/// A cluster is not restored from its own backup.
+pub(crate) const OWN_BACKUPS: u32 = 11;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

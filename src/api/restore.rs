@@ -29,7 +29,7 @@ const BRANCH_MAX: usize = 100;
 /// Registers the routes.
 pub(super) fn configure(routes: &mut impl Routes) {
     routes.service(get_restore).service(begin_restore).service(report_restore).service(abandon_restore);
-    routes.service(get_lineage);
+    routes.service(mark_gap).service(get_lineage);
 }
 
 /// The last restore of the cluster.
@@ -187,6 +187,14 @@ async fn report_restore(
 async fn abandon_restore(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.read_barrier().await?;
     take_step(&node, node.consensus.registry().restore()?.run, RestoreStep::Abandon).await
+}
+
+/// Marks a gap in the audit log that ends now, because all disks have gone back to snapshots.
+#[cfg_attr(test, utoipa::path(responses((status = 204, description = "Done"))))]
+#[post("/api/v1/restore/gap")]
+async fn mark_gap() -> HttpResponse {
+    // The audit log makes the gap when it records this request, as it does for the start of a restore.
+    HttpResponse::NoContent().finish()
 }
 
 async fn take_step(node: &Node, run: u64, step: RestoreStep) -> Result<HttpResponse, HttpError> {

@@ -71,6 +71,15 @@ pub(super) enum Cluster {
         #[command(flatten)]
         node: Node,
     },
+    /// Mark a gap in the audit log, after all disks have gone back to snapshots.
+    ///
+    /// The log has gone back with them. From now on, a search that reaches further back says that records may be missing.
+    ///
+    /// Example: `flotilla cluster mark-gap`
+    MarkGap {
+        #[command(flatten)]
+        node: Node,
+    },
     Recover(Recover),
 }
 
@@ -84,6 +93,11 @@ impl Cluster {
             }
             Self::AbandonRestore { node, consent } => {
                 api::run(super::backup::abandon_restore(&node, consent))?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::MarkGap { node } => {
+                api::run(node.send(Method::POST, "/api/v1/restore/gap", |request| request))?;
+                say("The audit log now has a gap that ends at this moment.");
                 Ok(ExitCode::SUCCESS)
             }
             Self::Upgrade { consent, node } => {

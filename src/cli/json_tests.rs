@@ -20,6 +20,7 @@ const WITHOUT_JSON: [(&str, &[&str]); 4] = [
             "node replace",
             "cluster upgrade",
             "cluster abandon-restore",
+            "cluster mark-gap",
             "scanner init",
             "scanner retire-key",
         ],

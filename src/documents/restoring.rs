@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::restore::RestoreRecord;
 use flotilla_raft::secrets::SecretIndex as _;
 use flotilla_raft::{DocumentName, DocumentVersion, Provenance, Registry};
 use flotilla_storage::StorageError;
@@ -14,21 +13,13 @@ use super::screening::without;
 use super::source::{SyncWarning, has_source, source_in, text_in_force, without_source};
 
 /// Changes the documents of a restore to what they would be if Git had come afterwards. Returns those that are left out.
-/// `made_ms` is the time of the backup.
-pub(crate) fn beneath_git(
-    registry: &Registry,
-    restored: &mut Vec<Document>,
-    made_ms: u64,
-) -> Result<Vec<SyncWarning>, StorageError> {
-    let RestoreRecord { began, backup, .. } = registry.restore()?;
-    let cluster = registry.cluster_id()?.unwrap_or_default();
-    let is_own = backup.is_some_and(|backup| backup.is_of(&cluster));
+pub(crate) fn beneath_git(registry: &Registry, restored: &mut Vec<Document>) -> Result<Vec<SyncWarning>, StorageError> {
+    let began = registry.restore()?.began;
     let mut left_out = Vec::new();
     if !restored.iter().any(|document| has_source(&document.name)) {
         return Ok(left_out);
     }
-    // On older disks, a cluster's own backup is newer than what Git has applied to it.
-    let sources = applied_sources(registry, if is_own { made_ms } else { 0 })?;
+    let sources = applied_sources(registry)?;
     let no_longer_declared = |source| format!("it is left out, because the source {source} no longer declares it");
     for document in std::mem::take(restored) {
         let name = document.name.clone();
@@ -50,9 +41,6 @@ pub(crate) fn beneath_git(
                     continue;
                 }
                 Some(format!("it stays as the source {source} declares it"))
-            }
-            Some((_, version)) if is_own && version.text.is_none() && version.time_ms >= made_ms => {
-                source_in(&name, &document.text).map(no_longer_declared)
             }
             _ => source_in(&name, &document.text).filter(|source| sources.contains(source)).map(no_longer_declared),
         };
@@ -88,13 +76,11 @@ pub(crate) fn keep_declared_secrets(
     Ok(kept)
 }
 
-/// The sources that have applied documents to this cluster since a time.
-fn applied_sources(registry: &Registry, since_ms: u64) -> Result<BTreeSet<String>, StorageError> {
+/// The sources that have applied documents to this cluster.
+fn applied_sources(registry: &Registry) -> Result<BTreeSet<String>, StorageError> {
     let mut sources = BTreeSet::new();
     for name in registry.document_names()? {
-        if let Some((_, version)) = registry.document_version(&name, None)?
-            && version.time_ms >= since_ms
-        {
+        if let Some((_, version)) = registry.document_version(&name, None)? {
             sources.extend(source_of(&name, &version));
         }
     }

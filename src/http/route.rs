@@ -163,6 +163,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/follows/{name}/resume", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/follow-roles", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]),
         Resource::new("/api/v1/restore", CaughtUp, &[("GET", AUDIT), ("POST", ADMIN), ("DELETE", ADMIN)]),
+        Resource::new("/api/v1/restore/gap", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/restore/steps", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/cache-notes", CaughtUp, &[("GET", PULL), ("PUT", ADMIN)]),
         Resource::new("/api/v1/lineage", CaughtUp, &[("GET", PULL)]),

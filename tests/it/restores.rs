@@ -454,26 +454,26 @@ fn a_repair_brings_back_only_bytes_and_an_import_names_or_skips_what_was_deleted
 }
 
 #[test]
-fn a_restore_deletes_the_documents_and_names_the_tags_that_an_older_disk_has_brought_back() -> Result<()> {
+fn a_cluster_on_an_older_disk_is_not_restored_from_its_own_backup_but_a_new_one_is() -> Result<()> {
     with_backup(async |it| {
-        let client = it.cluster.client();
-        client.apply("{kind: retention, rules: [{repositories: app, keep_newest: 1}]}").await?;
-        push_small(it.cluster, "app", "bad").await?;
         let snapshot = it.folder.join("snapshot");
         it.restart(|disk| copy(disk, &snapshot)).await?;
-        client.delete("/v2/app/manifests/bad").await?.expect(&[202])?;
-        let path = "/api/v1/documents/retention/default";
-        client.delete(path).await?.expect(&[200])?;
+        let (moved, _) = push_small(it.cluster, "app", "v1").await?;
         it.succeeds("export --everything @archive", "").await?;
         it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
 
-        push_small(it.cluster, "app", "later").await?;
-        let said = it.run("import --restore --dry-run @archive", true, "retention/default would be deleted").await?;
-        ensure!(said.contains("older ones: app:bad\n"), "{said}");
-        it.cluster.client().get(path).await?.expect(&[200])?;
-        it.succeeds("import --restore @archive", "deleted retention/default").await?;
-        it.cluster.client().get(path).await?.expect(&[404])?;
-        Ok(())
+        let (hotfix, _) = push_small(it.cluster, "app", "v1").await?;
+        for options in ["", " --dry-run", " --overwrite --yes"] {
+            it.fails(&format!("import --restore @archive{options}"), "keep the old volumes").await?;
+        }
+        let backup = json!({"branch": it.branches().await?[0], "revision": 1});
+        let start = json!({"backup": backup, "made_ms": 1, "key": sha256(b"key"), "is_forced": true, "is_rehearsal": false});
+        want(&it.cluster.client(), Method::POST, "/api/v1/restore", &[], start.to_string(), &[409]).await?;
+        it.succeeds("inspect app:v1", &hotfix.digest).await?;
+
+        it.reinstall().await?;
+        it.succeeds("import --restore @archive", "The restore is complete").await?;
+        it.succeeds("inspect app:v1", &moved.digest).await
     })
 }
 
@@ -497,37 +497,6 @@ fn a_cluster_on_an_older_disk_keeps_the_backups_that_know_more_and_a_restore_has
         ensure!(it.tags().await? == "lost v1");
         it.fails(&format!("export prune @archive --delete-branch {}", branches[0]), "the last export").await?;
         it.succeeds(&format!("export prune @archive --delete-branch {}", branches[1]), "Deleted 1 export").await
-    })
-}
-
-#[test]
-fn on_an_older_disk_the_backup_wins_over_what_git_had_applied_before() -> Result<()> {
-    with_backup(async |it| {
-        let apply = async |count: u32| {
-            let text = format!("{{kind: retention, rules: [{{repositories: app, keep_newest: {count}}}]}}");
-            fs::write(it.folder.join("git.yaml"), text)?;
-            it.succeeds("apply -f @git.yaml --prune --source git --yes", "").await
-        };
-        let snapshot = it.folder.join("snapshot");
-        apply(1).await?;
-        it.cluster
-            .client()
-            .apply("{kind: access, rules: [{who: [anonymous], may: pull, repositories: [app]}]}")
-            .await?;
-        it.restart(|disk| copy(disk, &snapshot)).await?;
-        it.succeeds("delete access/default --yes", "").await?;
-        apply(2).await?;
-        it.succeeds("export --everything @archive", "").await?;
-        it.restart(|disk| it.cluster.node(0).wipe().and_then(|()| copy(&snapshot, disk))).await?;
-        it.cluster.client().apply("{kind: robot, name: later, tokens: []}").await?;
-        for count in [2, 3] {
-            it.succeeds("import --restore @archive", "").await?;
-            it.cluster.client().get("/api/v1/documents/access/default").await?.expect(&[404])?;
-            it.succeeds("get robot/later", "").await?;
-            it.succeeds("get retention/default", &format!("keep_newest: {count}")).await?;
-            apply(3).await?;
-        }
-        Ok(())
     })
 }
 

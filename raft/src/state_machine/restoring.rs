@@ -6,7 +6,8 @@ use uuid::Uuid;
 use super::{Applied, State, keys, restored_content};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{RestoreAction, RestoreStart, RestoreStep};
-use crate::restore::{RestoreRecord, RestoreStage};
+use crate::level;
+use crate::restore::{OWN_BACKUP, RestoreRecord, RestoreStage};
 
 /// For how long a cluster with images counts as new, in milliseconds.
 const NEW_FOR_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -45,6 +46,10 @@ fn begin(state: &mut State<'_>, start: &RestoreStart) -> Applied {
     // What one backup has brought would count as newer than the other, such as access that was withdrawn between them.
     let is_unfinished = record.backup.is_some() && (record.is_running() || record.is_incomplete);
     let is_own = start.backup.is_of(&state.get(&keys::cluster_id())?.unwrap_or_default());
+    let continues = is_same_backup && is_unfinished;
+    if is_own && !continues && state.level()? >= level::OWN_BACKUPS {
+        return conflict(OWN_BACKUP);
+    }
     if is_unfinished && !is_same_backup && (record.is_running() || !is_own) {
         return conflict(
             "a part of another backup has been restored: continue with that one, or start again with empty disks. Once \
@@ -56,7 +61,6 @@ fn begin(state: &mut State<'_>, start: &RestoreStart) -> Applied {
         record.is_rehearsal = false;
     }
 
-    let continues = is_same_backup && is_unfinished;
     if !continues {
         record.backup = Some(start.backup.clone());
         record.began = state.index();

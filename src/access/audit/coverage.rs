@@ -185,7 +185,7 @@ fn described(gap: Gap) -> AuditGap {
         GapCause::Expired => "they are older than audit.max_age".to_owned(),
         GapCause::Displaced => "they did not fit into audit.max_size".to_owned(),
         GapCause::NotRecorded => format!("the node {node} ran an earlier release, had auth = off, or lost its log"),
-        GapCause::Restored => "the registry was restored from a backup, which has no audit log".to_owned(),
+        GapCause::Restored => "the registry was restored from a backup or from disk snapshots".to_owned(),
         GapCause::OtherSite => "another site led, and has them in its own log".to_owned(),
         GapCause::WrongClock => {
             format!("the clock of the node {node} differed from the registry's, so they have a later date")

@@ -193,6 +193,7 @@ pub(crate) enum AuditVerb {
     BeginRestore,
     ReportRestore,
     AbandonRestore,
+    MarkGap,
     CompareImport,
     AwaitScanJobs,
     ReportCluster,

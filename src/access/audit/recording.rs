@@ -49,7 +49,8 @@ impl AuditLog {
         if receipts.is_empty() && !record.is_change() {
             return self.add(&record);
         }
-        if record.status < 400 && record.operations().iter().any(|it| it.verb == AuditVerb::BeginRestore) {
+        let marks_gap = |verb| matches!(verb, AuditVerb::BeginRestore | AuditVerb::MarkGap);
+        if record.status < 400 && record.operations().iter().any(|operation| marks_gap(operation.verb)) {
             self.0.gaps.add(Gap::new(GapCause::Restored, "", 0, record.time_ms()));
         }
         self.add_change(record.into_owned(), receipts);

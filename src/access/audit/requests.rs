@@ -177,6 +177,7 @@ impl AuditRecord<'_> {
             ("PUT", ["follow-roles"]) => unnamed(AuditVerb::RestoreRoles),
             ("POST", ["restore"]) => unnamed(AuditVerb::BeginRestore),
             ("POST", ["restore", "steps"]) => unnamed(AuditVerb::ReportRestore),
+            ("POST", ["restore", "gap"]) => unnamed(AuditVerb::MarkGap),
             ("DELETE", ["restore"]) => unnamed(AuditVerb::AbandonRestore),
             ("POST", ["images", "deleted"]) => unnamed(AuditVerb::CompareImport),
             ("PUT", ["clusters", cluster, "report"]) => named(AuditVerb::ReportCluster, cluster),

@@ -300,6 +300,7 @@ fn wording(verb: AuditVerb) -> VerbWording {
         AuditVerb::BeginRestore => words("began", "begin", "to restore the registry from a backup"),
         AuditVerb::ReportRestore => words("reported", "report", "the progress of the restore"),
         AuditVerb::AbandonRestore => words("abandoned", "abandon", "the restore"),
+        AuditVerb::MarkGap => words("marked", "mark", "a gap in the audit log"),
         AuditVerb::CompareImport => words("compared", "compare", "an import with the deleted images"),
         AuditVerb::AwaitScanJobs => words("asked", "ask", "for images to scan"),
         AuditVerb::ReportCluster => words("reported", "report", "what runs in the cluster {}"),

@@ -241,8 +241,8 @@ pub(super) async fn plan(
     blocking_http(move || {
         let mut documents = documents;
         let mut kept = Vec::new();
-        if let Some(made_ms) = terms.restored_ms {
-            kept = beneath_git(&registry, &mut documents, made_ms)?;
+        if terms.restored_ms.is_some() {
+            kept = beneath_git(&registry, &mut documents)?;
         } else if !terms.is_restored {
             retention_copy::adopt(&mut documents);
         } else if !terms.revives_secrets {

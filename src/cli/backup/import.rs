@@ -14,7 +14,6 @@ mod restore;
 mod source;
 mod tag_order;
 mod tags;
-mod withdrawn;
 
 use std::process::ExitCode;
 
@@ -104,12 +103,10 @@ impl Import {
         mut plan: ImportPlan,
         last: Option<RestoreStatus>,
     ) -> anyhow::Result<(usize, Changed)> {
+        self.refuse_own_backup(&plan, last.as_ref()).await?;
         let mut registry = self.compare(&mut plan).await?;
         let lineage = lineage::ask(&self.node, plan.source.annotation(MARK)).await?;
         let is_own_history = lineage.has_mark == Some(true);
-        if self.everything && !is_own_history && (last.is_some() || self.restore) {
-            plan.documents.withdrawn = self.find_withdrawn(&plan).await?;
-        }
         let continues = last.as_ref().is_some_and(|last| last.stage.is_running());
         match &last {
             Some(last) => self.fit_to_last_restore(&mut plan, last).await?,

@@ -29,6 +29,17 @@ fn an_empty_search_without_logins_names_the_node_that_did_not_answer() -> Result
 }
 
 #[test]
+fn an_administrator_marks_a_gap_after_a_return_to_snapshots() -> Result<()> {
+    on_protected_with(&[], async |cluster, root| {
+        let admin = administrator(cluster, "operator").await?;
+        run_as(cluster, &admin, "cluster mark-gap").await?;
+        let gaps = root.only(2).get("/api/v1/audit?limit=1").await?.json()["completeness"]["gaps"].to_string();
+        ensure!(gaps.contains("restored"), "{gaps}");
+        Ok(())
+    })
+}
+
+#[test]
 #[ignore = "slow"]
 fn the_tags_can_be_rebuilt_after_a_flood_of_pulls_and_a_replaced_disk() -> Result<()> {
     on_protected_with(&["--audit-max-size", "1MiB"], async |cluster, root| {

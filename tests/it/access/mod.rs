@@ -124,6 +124,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/restore", "audit"),
     ("POST", "/api/v1/restore", "admin"),
     ("DELETE", "/api/v1/restore", "admin"),
+    ("POST", "/api/v1/restore/gap", "admin"),
     ("POST", "/api/v1/restore/steps", "admin"),
     ("GET", "/api/v1/lineage", "pull"),
     ("POST", "/api/v1/images/deleted", "pull"),

@@ -41,6 +41,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("delete, unblock", "DELETE /api/v1/documents/{kind}/{name}"),
     ("rollback", "POST /api/v1/documents/{kind}/{name}/rollback"),
     ("cluster abandon-restore", "DELETE /api/v1/restore"),
+    ("cluster mark-gap", "POST /api/v1/restore/gap"),
     ("gc plan", "GET /api/v1/gc/plan"),
     ("gc explain", "GET /api/v1/gc/blobs/{digest}"),
     ("gc run", "POST /api/v1/gc/run"),

@@ -14,7 +14,7 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 use super::options::Import;
 use super::source::{ImportSource, WantedImage};
 use crate::api::blocks::BlockedTags;
-use crate::api::documents::{DocumentChanges, DocumentResult, ListedVersion};
+use crate::api::documents::{DocumentChanges, DocumentResult};
 use crate::cli::api::{self, Failure, GaveUp};
 use crate::cli::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, time_ms};
 use crate::cli::backup::store::Archive;
@@ -63,8 +63,6 @@ pub(super) struct ArchivedDocuments {
     pub(super) blocks: Vec<Document>,
     /// Empty without `--everything`.
     pub(super) others: Vec<Document>,
-    /// The documents of the registry that a restore deletes.
-    pub(super) withdrawn: Vec<ListedVersion>,
     /// Why the others cannot be read.
     damage: Option<anyhow::Error>,
 }
@@ -168,9 +166,7 @@ impl Import {
         source: &ImportSource,
         documents: ArchivedDocuments,
     ) -> anyhow::Result<bool> {
-        let withdrawn = if source.is_restore || self.restore { documents.withdrawn.as_slice() } else { &[] };
         if self.dry_run {
-            self.delete_withdrawn(withdrawn).await?;
             for document in documents.blocks.iter().chain(&documents.others) {
                 say(format_args!("{} would be applied.", document.name));
             }
@@ -193,10 +189,7 @@ impl Import {
         for Document { name, text, .. } in &documents.blocks {
             self.apply_block(source, &documents, text).await.with_context(|| format!("cannot apply {name}"))?;
         }
-        let Some(entry) = &documents.all else {
-            self.delete_withdrawn(withdrawn).await?;
-            return Ok(true);
-        };
+        let Some(entry) = &documents.all else { return Ok(true) };
         roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
         let applied = match documents.damage {
             Some(error) => Err(error.context("cannot read the documents")),
@@ -209,8 +202,6 @@ impl Import {
             }
             applied => applied?,
         }
-        self.delete_withdrawn(withdrawn).await?;
-        outdated.retain(|(account, _)| withdrawn.iter().all(|version| version.document != *account));
         // Last, because this user may be among them.
         for (account, revision) in outdated {
             ended::delete_outdated(&self.node, &account, revision).await;

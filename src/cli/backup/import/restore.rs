@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_raft::RepositoryName;
 use flotilla_raft::command::{RestoreStart, RestoreStep};
-use flotilla_raft::restore::RestoreStage;
+use flotilla_raft::restore::{OWN_BACKUP, RestoreStage};
 use flotilla_raft::rules::glob;
 use flotilla_storage::{Algorithm, Digest};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -21,6 +21,7 @@ use super::source::{ImportSource, PUSHES, WantedImage};
 use super::tags::Changed;
 use crate::access::RESTORE_KEY_PREFIX;
 use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
+use crate::api::status::ClusterStatus;
 use crate::cli::api::{self, Failure, GaveUp, Node};
 use crate::cli::backup::cache_notes;
 use crate::cli::backup::layout::EVERYTHING;
@@ -115,6 +116,19 @@ impl Import {
             self.ask_last_restore().await?.is_none_or(|last| last.stage != RestoreStage::Awaited),
             "the registry is waiting for its restore: import the whole backup, with --everything"
         );
+        Ok(())
+    }
+
+    /// Says what the cluster would answer to `--restore` with its own backup, before anything is compared or asked.
+    pub(super) async fn refuse_own_backup(&self, plan: &ImportPlan, last: Option<&RestoreStatus>) -> anyhow::Result<()> {
+        let Some(export) = &plan.source.export else { return Ok(()) };
+        let unfinished = last.filter(|last| last.stage.is_running() || last.is_incomplete);
+        let continues = unfinished.is_some_and(|last| last.backup.as_ref() == Some(&export.id));
+        if !self.restore || self.unless_in_use || self.rehearsal || continues {
+            return Ok(());
+        }
+        let (ClusterStatus { cluster_id, .. }, _) = self.node.get("/api/v1/cluster").await?;
+        ensure!(!cluster_id.parse().is_ok_and(|cluster| export.id.is_of(&cluster)), OWN_BACKUP);
         Ok(())
     }
 
