@@ -40,6 +40,9 @@ const SLOW_FACTOR: u32 = 4;
 /// How long the syncs must have been slow.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
 
+/// A node with a slow disk withdraws once a read has waited this long for it.
+const READ_WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// How long a disk that turns slow again and again may take to count as recovered. Without this, leadership would go
 /// round for ever if leading is what makes a disk slow.
 const SLOW_RECOVERY_MAX: Duration = Duration::from_secs(300);
@@ -169,6 +172,7 @@ pub(crate) struct Signs {
     pub(crate) log_index: u64,
     pub(crate) sync_time: Duration,
     pub(crate) storage_busy_for: Duration,
+    pub(crate) reads_blocked_for: Duration,
     pub(crate) election_time: Duration,
     /// All other members.
     pub(crate) others: BTreeMap<NodeId, OtherSigns>,
@@ -306,6 +310,8 @@ pub(crate) struct Judge {
     /// Whatever keeps the node from doing its work.
     failure: Symptom,
     slow_disk: Symptom,
+    /// Whether a read has waited since the disk was found to be slow.
+    has_late_reads: bool,
 }
 
 impl Default for Judge {
@@ -316,6 +322,7 @@ impl Default for Judge {
             stuck_for: Duration::ZERO,
             failure: Symptom::new(RECOVERED_AFTER),
             slow_disk: Symptom::new(SLOW_RECOVERY_MAX),
+            has_late_reads: false,
         }
     }
 }
@@ -332,6 +339,9 @@ impl Judge {
         let sighting = signs.failure(self.stuck_for);
         self.failure.observe(sighting, elapsed);
         self.slow_disk.observe(signs.slow_disk(), elapsed);
+        // A node that has withdrawn reads little, so only the recovery of its disk ends this.
+        self.has_late_reads |= signs.reads_blocked_for >= READ_WAIT_MAX;
+        self.has_late_reads &= self.slow_disk.ailment().is_some();
         // Nodes that have failed together must not withdraw together while they recover.
         if sighting.is_none() && !is_dispensable {
             self.failure.recover();
@@ -340,6 +350,9 @@ impl Judge {
             Some(ailment) if is_dispensable => Diagnosis { fitness: Fitness::Unfit, ailment: Some(ailment) },
             Some(ailment) => Diagnosis { fitness: Fitness::Slow, ailment: Some(ailment) },
             None => match self.slow_disk.ailment() {
+                Some(ailment) if self.has_late_reads && is_dispensable => {
+                    Diagnosis { fitness: Fitness::Unfit, ailment: Some(ailment) }
+                }
                 Some(ailment) => Diagnosis { fitness: Fitness::Slow, ailment: Some(ailment) },
                 None => Diagnosis::default(),
             },

@@ -135,14 +135,17 @@ async fn review(
         Ok(Err(error)) => return Err(error.error_response()),
         Err(_) => return Err(HttpResponse::RequestTimeout().body("the body did not arrive in time\n")),
     };
-    let (reply, unavailable) = if admission.is_readable_within(limit / 8).await {
+    let mut decided = None;
+    if admission.is_readable_within(limit / 8).await {
         let left = limit.mul_f64(DECIDED_WITHIN).saturating_sub(began.elapsed());
-        let decided = timeout(left, decide(admission, webhook, caller, limit / 4, body.clone(), memory)).await;
-        decided.unwrap_or_else(|_| {
+        decided = timeout(left, decide(admission, webhook, caller, limit / 4, body.clone(), memory)).await.ok();
+    }
+    let (reply, unavailable) = match decided {
+        Some(decided) => decided,
+        None if admission.is_readable_within(Duration::ZERO).await => {
             (without_decision(webhook, &body, "there was no decision within the time limit; retry"), None)
-        })
-    } else {
-        (without_decision(webhook, &body, UNREADABLE), Some(UNREADABLE.to_owned()))
+        }
+        None => (without_decision(webhook, &body, UNREADABLE), Some(UNREADABLE.to_owned())),
     };
     match reply {
         Reply::BadRequest(reason) => {

@@ -380,6 +380,11 @@ fn finishes_upload(route: &Route) -> bool {
     matches!(route, Route::Upload(..))
 }
 
+/// Whether the node that serves a request of the client port is stopping.
+pub(crate) fn is_stopping(request: &HttpRequest) -> bool {
+    request.app_data::<web::Data<Guard>>().is_some_and(|guard| guard.readiness.is_stopping())
+}
+
 /// The middleware of the client port.
 pub(crate) async fn guard(
     guard: web::Data<Guard>,

@@ -121,8 +121,40 @@ fn a_large_upload_belongs_to_the_node_that_gets_its_first_bytes() -> Result<()> 
             &["UNAVAILABLE"],
         )?;
         clients[1].close_upload(&orphan, &sha256(&bytes), bytes.clone()).await?.expect(&[201])?;
+        // Its client may have missed the answer, and repeat only the last part.
+        clients[2].close_upload(&orphan, &sha256(&bytes), bytes.slice(1..)).await?.expect(&[201])?;
+        clients[2].close_upload(&orphan, "bad", bytes.clone()).await?.expect(&[400])?;
         clients[2].close_upload(&moved, &sha256(&bytes), bytes.slice(half..)).await?.expect(&[201])?;
         clients[2].pull_blob("moved/outlives", &sha256(&bytes)).await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn an_upload_outlives_the_node_that_took_it_over_and_avoids_one_without_room() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let clients = each(cluster);
+        let bytes = random_bytes(&mut rand::rng(), 3 << 20);
+        let mut locations = Vec::new();
+        for repository in ["moved/one", "moved/two"] {
+            let first = clients[0].open_upload(repository).await?;
+            clients[1].patch(&first, None, bytes.slice(..1 << 20)).await?.expect(&[202])?;
+            locations.push(first);
+        }
+        cluster.node(1).kill();
+        for (client, first) in [&clients[0], &clients[2]].into_iter().zip(&locations) {
+            until_ok(SOON, "the whole blob is accepted", async || {
+                Ok(client.close_upload(first, &sha256(&bytes), bytes.clone()).await?.expect(&[201])?)
+            })
+            .await?;
+        }
+
+        cluster.node_mut(1).set_argument("--storage-limit", "2MiB");
+        cluster.node(1).restart()?;
+        cluster.wait_ready(SOON).await?;
+        let bytes = random_bytes(&mut rand::rng(), 3 << 20);
+        let first = clients[0].open_upload("moved/large").await?;
+        clients[1].close_upload(&first, &sha256(&bytes), bytes).await?.expect(&[201])?;
         Ok(())
     })
 }

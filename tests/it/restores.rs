@@ -467,7 +467,8 @@ fn a_cluster_on_an_older_disk_is_not_restored_from_its_own_backup_but_a_new_one_
             it.fails(&format!("import --restore @archive{options}"), "keep the old volumes").await?;
         }
         let backup = json!({"branch": it.branches().await?[0], "revision": 1});
-        let start = json!({"backup": backup, "made_ms": 1, "key": sha256(b"key"), "is_forced": true, "is_rehearsal": false});
+        let start =
+            json!({"backup": backup, "made_ms": 1, "key": sha256(b"key"), "is_forced": true, "is_rehearsal": false});
         want(&it.cluster.client(), Method::POST, "/api/v1/restore", &[], start.to_string(), &[409]).await?;
         it.succeeds("inspect app:v1", &hotfix.digest).await?;
 

@@ -230,6 +230,7 @@ impl Consensus {
             sync_time: self.sync_time().max(self.inner.log.busy_for().unwrap_or_default()),
             // After an error, the node stops.
             storage_busy_for: self.storage_busy_for().unwrap_or_default(),
+            reads_blocked_for: reads_blocked_for(),
             election_time,
             others,
         }

@@ -162,16 +162,12 @@ impl Consensus {
     async fn is_leader_gone(&self, client: &RaftClient, call: LeaderCall) -> bool {
         let watch = &self.inner.leader_watch;
         let options = self.options();
-        let leader = call.vote.leader_id.node_id;
-        let Some(record) = self.inner.routes.logged(leader) else { return false };
         let silence_max = options.election_min.max(options.heartbeat + DELAY_FACTOR * watch.delays.lock().longest());
         // This process may have been paused itself, so the ping always gets half of the time.
         let limit = silence_max - call.at.elapsed().min(silence_max / 2);
         let deadline = Instant::now() + limit;
 
-        let address = self.inner.routes.address(leader, &record);
-        if client.call::<_, Pong>(&address, Some(leader), Call::Ping, &self.node_id(), limit).await.is_ok() {
-            watch.if_last(call, |last| last.is_closed = false);
+        if self.leader_answers(client, call, limit).await {
             return false;
         }
         while watch.if_last(call, |last| last.is_closed) == Some(false) {
@@ -183,12 +179,33 @@ impl Consensus {
         self.waits_after(call)
     }
 
+    /// Pings the leader. An answer ends every doubt about it.
+    async fn leader_answers(&self, client: &RaftClient, call: LeaderCall, limit: Duration) -> bool {
+        let leader = call.vote.leader_id.node_id;
+        let Some(record) = self.inner.routes.logged(leader) else { return true };
+        let address = self.inner.routes.address(leader, &record);
+        let answers = client.call::<_, Pong>(&address, Some(leader), Call::Ping, &self.node_id(), limit).await.is_ok();
+        if answers {
+            self.inner.leader_watch.if_last(call, |last| {
+                last.is_closed = false;
+                last.is_gone = false;
+            });
+        }
+        answers
+    }
+
     /// Asks the other voters until this node or another one stands for election, or the leader calls again.
     async fn replace_leader(&self, client: &RaftClient, call: LeaderCall) {
         while self.waits_after(call) {
-            if self.is_successor(client, call.vote).await && self.waits_after(call) {
-                let node_id = format!("{:012x}", call.vote.leader_id.node_id);
-                tracing::warn!(node_id, "a majority has lost the leader, so this node stands for election");
+            if self.is_successor(client, call.vote).await {
+                // A proxy that restarts closes all connections, and the leader takes a while to call again.
+                let is_closed = self.inner.leader_watch.if_last(call, |last| last.is_closed) == Some(true);
+                let is_back = is_closed && self.leader_answers(client, call, self.options().heartbeat).await;
+                if is_back || !self.waits_after(call) {
+                    return;
+                }
+                let lost_leader = format!("{:012x}", call.vote.leader_id.node_id);
+                tracing::warn!(lost_leader, "a majority has lost the leader, so this node stands for election");
                 let transfer = TransferLeaderRequest::new(call.vote, self.node_id(), None);
                 // This only fails if the vote has changed, or the node is stopping.
                 let _ = self.raft().handle_transfer_leader(transfer).await;

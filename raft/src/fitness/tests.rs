@@ -165,6 +165,21 @@ fn a_disk_is_only_slow_beside_a_majority_of_faster_ones() {
 }
 
 #[test]
+fn a_node_whose_reads_wait_for_its_slow_disk_withdraws_until_the_disk_recovers() {
+    let mut trio = Trio::new();
+    trio.signs[2].reads_blocked_for = Duration::from_secs(1);
+    trio.signs[1].sync_time = Duration::from_secs(2);
+    assert_eq!(trio.worst_within(10), [Fit, Slow, Fit]);
+
+    trio.signs[1].reads_blocked_for = Duration::from_secs(1);
+    trio.step();
+    trio.signs[1].reads_blocked_for = Duration::ZERO;
+    assert_eq!(trio.after(30), [Fit, Unfit, Fit]);
+    trio.signs[1].sync_time = Duration::ZERO;
+    assert_eq!(trio.after(5), [Fit; 3]);
+}
+
+#[test]
 fn a_disk_that_is_slow_again_and_again_takes_ever_longer_to_recover() {
     let mut trio = Trio::new();
     for seconds in [3, 6, 12, 24] {

@@ -36,6 +36,8 @@ const RECOVERED_WITHIN: Duration = Duration::from_secs(300);
 /// How long the cluster must stay healthy to count as recovered. Nodes need a second to notice that another one is
 /// down.
 const RECOVERED_FOR: Duration = Duration::from_secs(3);
+/// How often the drill says why the cluster has not recovered yet.
+const EXPLAINED_EVERY: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The options of a drill.
@@ -127,7 +129,7 @@ async fn under_load(
         Ok(()) => rehearsal.note("the command has finished; waiting for the cluster to recover"),
         Err(error) => problems.push(format!("the command failed: {error:#}")),
     }
-    match until_recovered(observer, voters).await {
+    match until_recovered(observer, voters, rehearsal).await {
         Ok(()) => rehearsal.note("the cluster is healthy again"),
         Err(error) => {
             problems.push(format!("the cluster did not recover within {} s: {error:#}", RECOVERED_WITHIN.as_secs()));
@@ -152,10 +154,18 @@ async fn harm(command: &[OsString]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn until_recovered(observer: &Observer, voters: usize) -> anyhow::Result<()> {
+async fn until_recovered(observer: &Observer, voters: usize, rehearsal: &Rehearsal) -> anyhow::Result<()> {
     let deadline = Instant::now() + RECOVERED_WITHIN;
     loop {
-        observer.until_healthy(voters, deadline.saturating_duration_since(Instant::now())).await?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        match observer.until_healthy(voters, left.min(EXPLAINED_EVERY)).await {
+            Ok(_) => {}
+            Err(error) if left <= EXPLAINED_EVERY => return Err(error),
+            Err(error) => {
+                rehearsal.note(format_args!("still waiting: {error:#}"));
+                continue;
+            }
+        }
         let since = Instant::now();
         while observer.require_healthy(voters).await.is_ok() {
             if since.elapsed() >= RECOVERED_FOR {

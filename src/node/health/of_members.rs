@@ -107,7 +107,7 @@ fn sickness(node: &NodeStatus) -> Option<Problem> {
         message += &format!(" at {}", node.peer_address);
     }
     Some(Problem {
-        degrades: !ailment.is_slowness() && node.is_relied_on(),
+        degrades: (!ailment.is_slowness() || node.fitness == Some(NodeFitness::Unfit)) && node.is_relied_on(),
         ..Problem::new(kind, name, message, remedy)
     })
 }

@@ -1,18 +1,19 @@
 //! Upload sessions over HTTP: open, send bytes, query, finish, cancel.
 //!
-//! A session belongs to the node that opened it, unless its first bytes arrive at another one, and are many. Requests
+//! A session belongs to the node that opened it, unless another one takes it over ([`take_over`]). Requests
 //! that reach any other node are forwarded to the owner as a stream ([`forward`]), and arrive here again through the
 //! peer port.
 
 pub(super) mod content_range;
 mod forward;
+mod take_over;
 
 use std::sync::Arc;
 
 use actix_web::http::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderName, HeaderValue, LOCATION, RANGE};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError as _, web};
-use flotilla_raft::{Fitness, NodeId, RepositoryName};
+use flotilla_raft::RepositoryName;
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -25,21 +26,10 @@ use crate::http::request::{header, query, query_all};
 use crate::http::{checked, decimal};
 use crate::registry::uploads::{OneRequest, Session, SessionGuard, UploadError, Uploads, upload_id};
 use content_range::ChunkRange;
+use take_over::TakeOver;
 
 /// The session's id, for clients that do not read it from `Location`.
 const DOCKER_UPLOAD_UUID: HeaderName = HeaderName::from_static("docker-upload-uuid");
-
-/// A node takes over a session if its first body may have this many bytes. A smaller one is forwarded as quickly.
-const TAKEN_OVER_FROM_BYTES: u64 = 1 << 20;
-
-/// Whether this node continues the session of another one.
-enum TakeOver {
-    None,
-    /// The owner has ended its session, which had no bytes. This is the id of the new one.
-    Agreed(Uuid),
-    /// The owner does not answer, but the request says that it begins with the blob's first byte, or has its digest.
-    Orphan(Arc<Session>),
-}
 
 /// `POST /v2/<name>/blobs/uploads/`: opens a session, or stores the whole blob at once with `?digest=`. The caller has
 /// already tried to mount the blob.
@@ -91,18 +81,17 @@ pub(crate) async fn session(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let id = id.parse().map_err(|_| unknown())?;
-    let owner = upload_id::owner(&id).ok_or_else(unknown)?;
-    match take_over(uploads, request, &repository, id, owner).await? {
+    let id = uploads.successor_of(id).unwrap_or(id);
+    match take_over::attempt(uploads, request, &repository, id).await? {
         TakeOver::None => serve_at_owner(uploads, request, &repository, id, payload).await,
         TakeOver::Agreed(id) => serve_locally(uploads, request, &repository, id, payload).await,
-        TakeOver::Orphan(session) => {
-            let response = serve_locally(uploads, request, &repository, session.id(), payload).await;
-            if response.is_err() {
-                session.cancel();
-            }
+        TakeOver::Orphan(id) => match serve_locally(uploads, request, &repository, id, payload).await {
             // If the digest does not match, the lost node had the first bytes.
-            response.map_err(|error| if error.status_code() == StatusCode::BAD_REQUEST { lost() } else { error })
-        }
+            Err(error) if error.status_code() == StatusCode::BAD_REQUEST && request.method() == Method::PUT => {
+                finish_retry(uploads, request, &repository, lost()).await
+            }
+            response => response,
+        },
     }
 }
 
@@ -115,50 +104,10 @@ pub(crate) async fn forwarded(
 ) -> Result<HttpResponse, HttpError> {
     let (repository, id) = path.into_inner();
     let repository = repository.parse()?;
-    if request.method() != Method::POST {
-        return serve_at_owner(&uploads, &request, &repository, id, payload).await;
+    if request.method() == Method::POST {
+        return take_over::answer(&uploads, &request, &repository, id);
     }
-    let successor = query(&request, "successor").and_then(|id| id.parse().ok()).ok_or_else(unknown)?;
-    let session = uploads.find_session(&repository, id).map_err(|error| http_error(error, None))?;
-    let status = if uploads.hand_over(&session, successor) { StatusCode::NO_CONTENT } else { StatusCode::CONFLICT };
-    Ok(HttpResponse::new(status))
-}
-
-/// Continues another node's session on this one, if the request has its first bytes. They then take no detour, and the
-/// upload no longer depends on that node.
-async fn take_over(
-    uploads: &Uploads,
-    request: &HttpRequest,
-    repository: &RepositoryName,
-    id: Uuid,
-    owner: NodeId,
-) -> Result<TakeOver, HttpError> {
-    let blobs = uploads.blobs();
-    let is_closing = request.method() == Method::PUT;
-    let has_bytes = (is_closing || request.method() == Method::PATCH) && forward::has_body(request);
-    if owner == blobs.node_id() || !has_bytes || chunk_length(request, 0).is_err() {
-        return Ok(TakeOver::None);
-    }
-    let is_large = content_length(request).is_none_or(|bytes| bytes >= TAKEN_OVER_FROM_BYTES);
-    let gains = is_large && blobs.consensus().fitness_of(blobs.node_id()) == Fitness::Fit;
-    if (!gains && blobs.consensus().reachable(owner)) || blobs.require_room().await.is_err() {
-        return Ok(TakeOver::None);
-    }
-
-    let uploader = PoolClient::current().ok_or_else(HttpError::internal)?.holder;
-    let Ok(successor) = uploads.open_session(repository, uploader).await else { return Ok(TakeOver::None) };
-    match forward::ask_for_session(uploads, repository, id, owner, successor.id()).await {
-        Some(StatusCode::NO_CONTENT) => Ok(TakeOver::Agreed(successor.id())),
-        Some(_) => {
-            successor.cancel();
-            Ok(TakeOver::None)
-        }
-        None if is_closing || request.headers().contains_key(CONTENT_RANGE) => Ok(TakeOver::Orphan(successor)),
-        None => {
-            successor.cancel();
-            Err(lost())
-        }
-    }
+    serve_at_owner(&uploads, &request, &repository, uploads.successor_of(id).unwrap_or(id), payload).await
 }
 
 /// Handles a request here or forwards it, depending on who has its session now.
@@ -169,7 +118,6 @@ async fn serve_at_owner(
     id: Uuid,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let id = uploads.successor_of(id).unwrap_or(id);
     let owner = upload_id::owner(&id).ok_or_else(unknown)?;
     if owner == uploads.blobs().node_id() {
         return serve_locally(uploads, request, repository, id, payload).await;

@@ -4,6 +4,7 @@ use flotilla_raft::WholeState as _;
 use flotilla_raft::command::INLINE_BODY_MAX;
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
+use super::Uploads;
 use super::session::{SessionGuard, UploadError};
 use crate::blobs::RoomFor;
 use crate::process::blocking::blocking;
@@ -57,25 +58,33 @@ impl SessionGuard {
     }
 
     async fn check_disk(&self, length: u64) -> Result<(), UploadError> {
-        let blobs = self.session.uploads().blobs();
-        if blobs.disk().room_within_limit() >= length && self.fits_on_disk(length).await? {
+        let uploads = self.session.uploads();
+        let blobs = uploads.blobs();
+        if uploads.has_disk_room(length).await? {
             return Ok(());
         }
         Box::pin(blobs.wait_for_room(length, RoomFor::Push)).await;
         if !blobs.is_within_limit(length) {
             return Err(UploadError::NoRoom { length, limit: "`storage_limit`, or the size of its volume" });
         }
-        if !self.fits_on_disk(length).await? {
+        if !uploads.fits_on_disk(length).await? {
             return Err(UploadError::NoRoom { length, limit: "the free space of its disk, less `min_free`" });
         }
         Ok(())
+    }
+}
+
+impl Uploads {
+    /// Whether this node can store so many more bytes without making room.
+    pub(crate) async fn has_disk_room(&self, length: u64) -> Result<bool, StorageError> {
+        Ok(self.blobs().disk().room_within_limit() >= length && self.fits_on_disk(length).await?)
     }
 
     async fn fits_on_disk(&self, length: u64) -> Result<bool, StorageError> {
         if length < DISK_CHECK_MIN_BYTES {
             return Ok(true);
         }
-        let blobs = self.session.uploads().blobs();
+        let blobs = self.blobs();
         let disk = blobs.disk().clone();
         let free = blocking(move || disk.free_bytes()).await??;
         Ok(free.saturating_sub(blobs.config().min_free.as_u64()) >= length)

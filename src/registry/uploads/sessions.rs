@@ -180,7 +180,7 @@ impl Uploads {
     /// it did.
     pub(crate) fn hand_over(&self, session: &Session, successor: Uuid) -> bool {
         let mut table = self.sessions.table.lock();
-        let is_ended = session.offset() == 0 && end_idle_session(&mut table, session);
+        let is_ended = !session.is_busy() && session.offset() == 0 && end_idle_session(&mut table, session);
         if is_ended {
             self.sessions.moved.insert(session.id(), successor);
         }

@@ -15,6 +15,7 @@ use crate::database::{self, Database, Options};
 use crate::durable_file;
 use crate::error::StorageError;
 use crate::format;
+use crate::sled_lock::reading;
 
 /// The size of sled's page cache. Pages that do not fit are read again from the kernel's page cache.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -168,7 +169,7 @@ impl Generation {
         if let Some(value) = known {
             return Ok(value);
         }
-        let value = buffered.database.run("reading a row", |db| db.get(key))?;
+        let value = buffered.database.run("reading a row", |db| reading(|| db.get(key)))?;
         Ok(value.map(|value| value.to_vec()))
     }
 

@@ -120,7 +120,11 @@ impl Import {
     }
 
     /// Says what the cluster would answer to `--restore` with its own backup, before anything is compared or asked.
-    pub(super) async fn refuse_own_backup(&self, plan: &ImportPlan, last: Option<&RestoreStatus>) -> anyhow::Result<()> {
+    pub(super) async fn refuse_own_backup(
+        &self,
+        plan: &ImportPlan,
+        last: Option<&RestoreStatus>,
+    ) -> anyhow::Result<()> {
         let Some(export) = &plan.source.export else { return Ok(()) };
         let unfinished = last.filter(|last| last.stage.is_running() || last.is_incomplete);
         let continues = unfinished.is_some_and(|last| last.backup.as_ref() == Some(&export.id));
