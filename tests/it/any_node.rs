@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::balancer::Balancer;
 use chaos_tests::client::{Client, Way, with_query};
+use chaos_tests::cluster::Options;
 use chaos_tests::image::{Image, OCI_MANIFEST, random_bytes, sha256};
 use chaos_tests::raw::Connection;
 use chaos_tests::wait::until_ok;
@@ -132,7 +133,7 @@ fn a_large_upload_belongs_to_the_node_that_gets_its_first_bytes() -> Result<()> 
 
 #[test]
 fn an_upload_outlives_the_node_that_took_it_over_and_avoids_one_without_room() -> Result<()> {
-    on_own_cluster(async |cluster| {
+    crate::fixture::block_on(chaos_tests::fixture::on_own_cluster(Options::default(), async |cluster| {
         let clients = each(cluster);
         let bytes = random_bytes(&mut rand::rng(), 3 << 20);
         let mut locations = Vec::new();
@@ -156,7 +157,7 @@ fn an_upload_outlives_the_node_that_took_it_over_and_avoids_one_without_room() -
         let first = clients[0].open_upload("moved/large").await?;
         clients[1].close_upload(&first, &sha256(&bytes), bytes).await?.expect(&[201])?;
         Ok(())
-    })
+    }))
 }
 
 #[test]

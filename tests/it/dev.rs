@@ -34,7 +34,7 @@ async fn dev_runs_three_nodes_says_where_they_are_and_keeps_their_data() -> Resu
     ensure!(documents(&client).await?.is_empty(), "--no-demo has applied something");
     let pushed = client.push("dev/app", "v1", &Image::mixed(&mut rand::rng()), Way::Put).await?;
     for (node, url) in urls.iter().enumerate() {
-        client.only(node).verify(&pushed).await?;
+        client.only(node).verify(&pushed).await.with_context(|| dev.log())?;
         healthy_by_the_word_of(url).await?;
     }
     dev.end().await?;
@@ -45,7 +45,7 @@ async fn dev_runs_three_nodes_says_where_they_are_and_keeps_their_data() -> Resu
     let mut again = Dev::start(folder.path(), port)?;
     again.nodes().await?;
     for node in 0..3 {
-        client.only(node).verify(&pushed).await?;
+        client.only(node).verify(&pushed).await.with_context(|| again.log())?;
     }
     again.end().await
 }

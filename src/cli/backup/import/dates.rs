@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(times_of(&tags, &HashMap::new(), &BTreeSet::new(), at(9)), [3, 3, 5, 5, 3].map(at));
 
         let digest = Digest::of(flotilla_storage::Algorithm::Sha256, b"");
-        let here = HashMap::from([(tag("b"), PresentTag { digest, revision: 1, pushed: Some(at(3)) })]);
+        let here = HashMap::from([(tag("b"), PresentTag { digest, pushed: Some(at(3)) })]);
         let caught_up = times_of(&tags, &here, &BTreeSet::from([tag("a")]), at(9));
         assert!(caught_up[0] < at(3));
         assert_eq!(caught_up[1..], [3, 5, 9, 9].map(at));

@@ -11,8 +11,6 @@ use crate::api::transaction::{Change, OriginalPush};
 #[derive(Debug, Clone)]
 pub(super) struct PresentTag {
     pub(super) digest: Digest,
-    /// The revision at which it last moved.
-    pub(super) revision: u64,
     /// When it was last pushed or moved.
     pub(super) pushed: Option<SystemTime>,
 }
@@ -101,29 +99,29 @@ mod tests {
 
     use super::*;
 
-    /// A tag that was pushed so many seconds after the Unix epoch. `revision` is the one of a tag that is here.
-    fn tag(name: &str, pushed_s: Option<u64>, revision: Option<u64>) -> TagPut {
+    /// A tag that was pushed so many seconds after the Unix epoch.
+    fn tag(name: &str, pushed_s: Option<u64>, is_here: bool) -> TagPut {
         let digest = Digest::of(Algorithm::Sha256, name.as_bytes());
         let pushed = pushed_s.map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        let present = revision.map(|revision| PresentTag { digest, revision, pushed });
+        let present = is_here.then_some(PresentTag { digest, pushed });
         TagPut { tag: name.parse().unwrap(), digest, pushed, present, original: None }
     }
 
     #[test]
     fn a_tag_follows_those_that_an_earlier_release_has_imported_but_no_newer_push() {
         let time_ms = |others: &[TagPut], is_restore| {
-            let copied = TagPut { pushed: tag("v1", Some(1), None).pushed, ..tag("v1", Some(5), Some(9)) };
-            with_times(vec![copied, tag("v2", Some(2), None)], others, 0, is_restore)[0].original.unwrap().time_ms
+            let copied = TagPut { pushed: tag("v1", Some(1), false).pushed, ..tag("v1", Some(5), true) };
+            with_times(vec![copied, tag("v2", Some(2), false)], others, 0, is_restore)[0].original.unwrap().time_ms
         };
         assert_eq!(time_ms(&[], false), 5001);
-        assert_eq!(time_ms(&[tag("hotfix", Some(4), Some(8))], false), 3999);
+        assert_eq!(time_ms(&[tag("hotfix", Some(4), true)], false), 3999);
         assert_eq!(time_ms(&[], true), 2000);
     }
 
     #[test]
     fn tags_without_times_are_put_in_the_order_of_their_numbers() {
         let names = ["v1.10", "latest", "v1.9", "v1.9-rc2", "v1.010", "v2"];
-        let tags = with_times(names.map(|name| tag(name, None, None)).into(), &[], 0, false);
+        let tags = with_times(names.map(|name| tag(name, None, false)).into(), &[], 0, false);
         let order = Vec::from_iter(tags.iter().map(|put| put.tag.as_str()));
         assert_eq!(order, ["latest", "v1.9-rc2", "v1.9", "v1.10", "v1.010", "v2"]);
     }

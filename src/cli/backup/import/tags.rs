@@ -185,9 +185,9 @@ impl Import {
         let pattern = self.into.as_ref().map_or(self.repository.as_str(), RepositoryName::as_str);
         list_images(&self.node, None, pattern, ListedContent::Tags, async |page| {
             for listed in page.tags {
-                let TagOfImage { repository, tag, digest, revision, pushed, .. } = listed;
+                let TagOfImage { repository, tag, digest, pushed, .. } = listed;
                 let pushed = pushed.and_then(|time| humantime::parse_rfc3339(&time).ok());
-                present.entry(repository).or_default().insert(tag, PresentTag { digest, revision, pushed });
+                present.entry(repository).or_default().insert(tag, PresentTag { digest, pushed });
             }
             Ok(())
         })
