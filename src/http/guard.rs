@@ -319,10 +319,13 @@ impl Guard {
 
     /// Keeps a request from blocking its worker, which must also answer the probes.
     async fn check_storage(&self) -> Result<(), HttpError> {
-        if self.consensus.why_unfit() == Some(Ailment::StorageHangs) || !self.consensus.wait_until_readable().await {
-            return Err(not_ready("the storage of this node hangs: ask another node"));
-        }
-        Ok(())
+        let is_readable = match self.consensus.why_unfit() {
+            Some(Ailment::StorageHangs) => false,
+            // Its clients should not wait for a refusal.
+            Some(_) => self.consensus.wait_until_readable().now_or_never() == Some(true),
+            None => self.consensus.wait_until_readable().await,
+        };
+        if is_readable { Ok(()) } else { Err(not_ready("the storage of this node hangs: ask another node")) }
     }
 
     fn check_readiness(&self, route: &Route) -> Result<(), HttpError> {

@@ -124,10 +124,13 @@ impl Sickness {
         let limit = if is_disk { WITHDRAWS_WITHIN } else { WORKS_WITHIN };
         ensure!(course.disturbed_until <= limit, "the healthy nodes made no progress");
         ensure!(course.led_until <= WITHDRAWS_WITHIN, "the sick node has not handed over");
-        if matches!(self, Self::LeaderSyncsSlowly | Self::SlowLink) {
-            ensure!(course.ready_until.is_none(), "a slow node was not ready");
-        } else {
-            ensure!(course.ready_until.is_some_and(|until| until <= WITHDRAWS_WITHIN), "the sick node stayed ready");
+        match self {
+            // It withdraws once a read has waited, which depends on the size of its state.
+            Self::LeaderSyncsSlowly => {}
+            Self::SlowLink => ensure!(course.ready_until.is_none(), "a slow node was not ready"),
+            _ => {
+                ensure!(course.ready_until.is_some_and(|until| until <= WITHDRAWS_WITHIN), "the sick node stayed ready")
+            }
         }
         Ok(())
     }

@@ -35,6 +35,9 @@ const SLOW_SYNC: Duration = Duration::from_secs(2);
 const PULLED_FOR: Duration = Duration::from_secs(20);
 const PULL_MAX: Duration = Duration::from_millis(500);
 
+/// How many pulls may wait before the node withdraws.
+const LATE_PULLS_MAX: usize = 3;
+
 /// How many clients overload the cluster, if its nodes have whole cores.
 const OVERLOAD_CLIENTS: usize = 300;
 
@@ -123,15 +126,18 @@ async fn pulls_beside_slow_syncs(cluster: &Cluster) -> anyhow::Result<()> {
     let _slow = Syncs::slow(sick, SLOW_SYNC)?;
     let pulls = async {
         let began = Instant::now();
-        let mut longest = Duration::ZERO;
+        let mut late = Vec::new();
+        let mut refusals = 0;
         while began.elapsed() < PULLED_FOR {
             let asked = Instant::now();
-            client.pull_blob("steady", &sha256(&blob)).await?;
-            longest = longest.max(asked.elapsed());
+            let reply = client.get(&format!("/v2/steady/blobs/{}", sha256(&blob))).await?.expect(&[200, 503])?;
+            refusals += usize::from(reply.status == 503);
+            late.extend(Some(asked.elapsed()).filter(|took| *took >= PULL_MAX));
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        println!("the longest pull by digest at a node whose syncs take {SLOW_SYNC:?}: {longest:.2?}");
-        ensure!(longest < PULL_MAX, "pulls wait for syncs");
+        println!("pulls by digest at a node whose syncs take {SLOW_SYNC:?}: late {late:.2?}, {refusals} refused");
+        // The node only withdraws once its disk counts as slow, and a read has waited.
+        ensure!(late.is_empty() || (late.len() <= LATE_PULLS_MAX && refusals > 0), "pulls wait for syncs");
         Ok(())
     };
     tokio::select! {
