@@ -19,7 +19,7 @@ use super::{ONE_AT_A_TIME, SLOW_BYTES_PER_SECOND, host_of};
 const CLIENTS: [&str; 7] = ["docker", "ctr", "crane", "buildah", "skopeo", "oras", "helm"];
 
 /// These give up when the node dies to which they are sending. `docs/clients.md` says so.
-const WITHOUT_RETRIES: [&str; 2] = ["ctr", "oras"];
+const WITHOUT_RETRIES: [&str; 3] = ["ctr", "oras", "helm"];
 
 /// With the balancer's rate, this takes three seconds.
 const LAYER_BYTES: usize = 3 << 20;
@@ -132,15 +132,19 @@ impl Push<'_> {
     /// Puts random bytes where the client finds them.
     fn prepare(&self) -> Result<()> {
         let Self { stores, daemon, client, version, .. } = self;
-        fs::create_dir_all(stores.path(client))?;
-        fs::write(stores.path(client).join("data"), random_bytes(&mut rand::rng(), LAYER_BYTES))?;
+        let folder = format!("content/{client}");
+        fs::create_dir_all(stores.path(&folder))?;
+        fs::write(stores.path(&folder).join("data"), random_bytes(&mut rand::rng(), LAYER_BYTES))?;
         if *client == "helm" {
-            fs::write(stores.path("helm/Chart.yaml"), format!("apiVersion: v2\nname: helm\nversion: {version}\n"))?;
-            return stores.call("helm", &["package", "helm"]).map(drop);
+            fs::write(
+                stores.path("content/helm/Chart.yaml"),
+                format!("apiVersion: v2\nname: helm\nversion: {version}\n"),
+            )?;
+            return stores.call("helm", &["package", &folder]).map(drop);
         }
 
         let archive = self.archive();
-        stores.call("tar", &["-cf", "layer.tar", client])?;
+        stores.call("tar", &["-cf", "layer.tar", &folder])?;
         stores
             .call("crane", &["append", "--new_layer", "layer.tar", "--new_tag", &self.name(), "--output", &archive])?;
         match *client {
@@ -170,7 +174,7 @@ impl Push<'_> {
                 let to = format!("docker://{name}");
                 stores.call(client, &["copy", "--dest-tls-verify=false", "--retry-times", "3", &from, &to])
             }
-            "oras" => stores.call(client, &["push", "--plain-http", &name, "oras/data"]),
+            "oras" => stores.call(client, &["push", "--plain-http", &name, "content/oras/data"]),
             _ => {
                 let package = format!("helm-{version}.tgz");
                 stores.call(client, &["push", "--plain-http", &package, &format!("oci://{host}/outlives")])
