@@ -81,7 +81,7 @@ async fn mistake(on: &Installation, login: &Login) -> anyhow::Result<()> {
     ensure!(error.contains(words) && error.contains("manage"), "Helm says: {error}");
     login.has_problem("documents_refused", words).await?;
     on.has_event("DocumentsRefused", words).await?;
-    has_exactly(login, &["issuer/corp", "settings/default"]).await?;
+    has_exactly(login, &[NEW_DOCUMENT, "settings/default"]).await?;
     has_history(login, "20d").await?;
     release(on, &json!([settings("20d")])).await?;
     login.has_no_problem("documents_refused").await
