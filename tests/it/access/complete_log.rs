@@ -33,9 +33,12 @@ fn an_administrator_marks_a_gap_after_a_return_to_snapshots() -> Result<()> {
     on_protected_with(&[], async |cluster, root| {
         let admin = administrator(cluster, "operator").await?;
         run_as(cluster, &admin, "cluster mark-gap").await?;
-        let gaps = root.only(2).get("/api/v1/audit?limit=1").await?.json()["completeness"]["gaps"].to_string();
-        ensure!(gaps.contains("restored"), "{gaps}");
-        Ok(())
+        until_ok(SOON, "another node reports the gap", async || {
+            let gaps = root.only(2).get("/api/v1/audit?limit=1").await?.json()["completeness"]["gaps"].to_string();
+            ensure!(gaps.contains("restored"), "{gaps}");
+            Ok(())
+        })
+        .await
     })
 }
 
