@@ -119,6 +119,13 @@ pub const PROVEN_SCANS: u32 = 11;
 /// A cluster is not restored from its own backup.
 pub(crate) const OWN_BACKUPS: u32 = 11;
 
+/// A replica cannot change its copy of a team's retention document, and the scanner's document can list retired keys that
+/// it does not trust.
+pub const ONE_WRITER: u32 = 11;
+
+/// A primary without a `follow` document stops taking pushes when a replica says that it has taken over.
+pub const TAKE_OVER_NOTICES: u32 = 11;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

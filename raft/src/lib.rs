@@ -44,6 +44,7 @@ pub mod rules;
 pub mod second_site;
 mod second_site_records;
 pub mod secrets;
+mod sharing;
 pub mod state_machine;
 mod state_store;
 #[cfg(test)]
@@ -82,6 +83,7 @@ pub use records::{
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{BlockedUsesVersion, Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
+pub use sharing::Sharing;
 pub use state_machine::logouts::Logouts;
 pub use state_machine::{BLOCKS_MAX, DELEGABLE_MAX, DOCUMENTS_MAX, DocumentRoom, OWNED_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

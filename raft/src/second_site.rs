@@ -12,18 +12,12 @@ use uuid::Uuid;
 
 pub use self::followers::{FollowerIdentity, FollowerRecord, FollowersAction};
 pub use self::lead::Lead;
-use crate::document_kind::DocumentKind;
 use crate::names::{DocumentName, RepositoryName, SITE_SCANS, Tag};
 use crate::provenance::CopyOrigin;
 use crate::tag_push::TagPush;
 
 /// How many eras the state keeps. The oldest are dropped first.
 pub(crate) const ERAS_MAX: usize = 1000;
-
-/// Whether a document is of a kind that a follower copies if it has `accounts`. The follower cannot change such a copy.
-pub fn is_account_document(name: &DocumentName) -> bool {
-    matches!(name.kind(), DocumentKind::User | DocumentKind::Robot | DocumentKind::Issuer | DocumentKind::Access)
-}
 
 /// A set of repositories, as names, `PATH/**` or `**`. Unlike arbitrary patterns, two such sets can be compared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,6 +237,11 @@ impl FollowRecord {
             FollowRole::Superseded { by, .. } => self.standing.lead.clone().later(by.clone()),
             _ => self.standing.lead.clone(),
         }
+    }
+
+    /// Whether this site has given way because a replica said that it had taken over, and has no document for that site.
+    pub fn is_from_notice(&self) -> bool {
+        self.document == 0 && matches!(self.role, FollowRole::Superseded { .. })
     }
 
     /// Whether a person has agreed to lose whatever the current comparison finds.

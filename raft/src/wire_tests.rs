@@ -474,6 +474,8 @@ fn commands_for_two_sites_keep_their_form() {
     }
     let command = |action| Command::Follow(Box::new(FollowCommand { name: name.clone(), since: 4, action }));
     golden("commands-sites", Kind::Entry, &Vec::from_iter(actions.into_iter().map(command)));
+    let give_way = FollowAction::GiveWay { scope, caches: FollowScope(vec!["prod/hub/**".into()]), to: lead() };
+    golden("commands-give-way", Kind::Entry, &vec![command(give_way)]);
     golden("commands-followers", Kind::Entry, &follower_commands());
 }
 

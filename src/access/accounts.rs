@@ -19,7 +19,7 @@ use crate::documents::account::{Robot, User, account_secret};
 use crate::documents::in_force::InForce;
 use crate::documents::issuer::{BrowserLogin, Issuer, TOKEN_LIFETIME_MAX};
 use crate::documents::revocations::Revocations;
-use crate::documents::scanner::SCANNER;
+use crate::documents::scanner::{SCANNER, ScannerLogin};
 use crate::documents::teams::{Team, Teams};
 use crate::peers::secret::Secret;
 
@@ -151,7 +151,7 @@ impl Accounts {
         for robot in documents.robots(registry)? {
             accounts.add_robot(&robot.content, robot.revision, &disabled);
         }
-        if let Some(hash) = documents.scanner(registry)?.content.login {
+        if let Some(ScannerLogin { hash, .. }) = documents.scanner(registry)?.content.login {
             accounts.tokens.insert(hash, (Arc::new(Identity::new(SCANNER, Vec::new())), None));
         }
         Ok(accounts)

@@ -27,7 +27,7 @@ const ROLES_MAX: u64 = 1 << 20;
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(list_follows).service(take_over).service(hand_over).service(resume_following);
-    routes.service(list_roles).service(restore_roles).service(list_secret_files);
+    routes.service(list_roles).service(restore_roles).service(list_secret_files).service(confirm_retention);
 }
 
 /// The `follow` documents.
@@ -122,6 +122,18 @@ async fn resume_following(
     notes.set([AuditOperation::new(AuditVerb::ResumeFollowing, document.name())]);
     notes.set_dry_run(is_dry_run);
     node.second_sites.resume(&document, ResumeOptions { is_dry_run, is_forced }).await.map(web::Json)
+}
+
+/// Ends the pause of retention for a team whose rules were copied from another site. They delete nothing for an hour.
+#[cfg_attr(test, utoipa::path(
+    params(("team" = String, Path)),
+    responses((status = 204, description = "Done"), (status = 404, description = "Retention is not paused for this team")),
+))]
+#[post("/api/v1/retention/confirm/{team}")]
+async fn confirm_retention(node: web::Data<Node>, team: web::Path<String>) -> Result<HttpResponse, HttpError> {
+    let revision = node.second_sites.confirm_retention(&DocumentName::new(DocumentKind::Retention, &team)?).await?;
+    node.consensus.wait_applied_everywhere(revision).await;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 /// Lists the roles of the `follow` documents, for a backup.

@@ -7,7 +7,7 @@ use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::json::Object;
-use flotilla_raft::second_site::{FollowRole, FollowerIdentity, SourcePosition};
+use flotilla_raft::second_site::{FollowRole, FollowerIdentity, Lead, SourcePosition};
 use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::blocks::tags_that_have_left;
 use super::documents::{refused, unavailable};
+use super::require_level;
 use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::documents::account_changes;
@@ -67,6 +68,7 @@ struct FollowerRequest {
 pub(crate) fn configure(routes: &mut impl Routes) {
     routes
         .service(describe_site)
+        .service(give_way)
         .service(source_changes)
         .service(source_inventory)
         .service(source_manifest)
@@ -363,14 +365,17 @@ async fn source_documents(
 /// Lists all offered documents with their digests, but without their texts. Does blocking I/O.
 fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
     let keys = offer.scanner_keys()?;
+    let digests = offer.digests()?;
+    let mut retention = digests.clone();
+    retention.retain(|name, _| name.kind() == DocumentKind::Retention);
     Ok(SourceDocuments {
-        digests: offer.digests()?,
+        digests,
         sources: offer.sources()?,
         origins: offer.origins()?,
-        retention: offer.retention_digests()?,
+        retention: offer.has_accounts.then_some(retention),
         ended: offer.registry.kind_revision(DocumentKind::Revocations)?,
         scanner_keys: Some(keys.fingerprints()),
-        scanner: if offer.has_accounts { keys.document.text().ok() } else { None },
+        scanner: if offer.has_accounts { keys.text(offer.level).ok() } else { None },
         ..SourceDocuments::default()
     })
 }
@@ -379,10 +384,6 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
 fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, StorageError> {
     let mut found = SourceDocuments::default();
     for name in names {
-        if let Some(text) = offer.retention_text(&name)? {
-            found.texts.insert(name, text);
-            continue;
-        }
         let Some(text) = offer.text(&name)? else { continue };
         found.digests.insert(name.clone(), content_digest(&name, &text));
         if name.kind() == DocumentKind::Block
@@ -431,6 +432,32 @@ async fn source_former(
         Ok::<_, StorageError>(web::Json(FormerAnswers { images, documents }))
     })
     .await
+}
+
+/// For a replica that has taken over: stops pushes to the repositories that it has followed, until an administrator runs
+/// `flotilla follow take-over` here. Each account can do this once.
+#[cfg_attr(test, utoipa::path(
+    params(FollowerQuery, ("number" = u32, Query, description = "The number of the replica's take-over")),
+    responses(
+        (status = 204, description = "Pushes have stopped"),
+        (status = 409, description = "A `follow` document decides this, or an administrator has overruled this account"),
+    ),
+))]
+#[post("/api/v1/source/take-over")]
+async fn give_way(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
+    // With a larger number, no later take-over might be able to exceed it.
+    let number = query(&request, "number").and_then(|number| number.parse::<u32>().ok());
+    let lead = Lead {
+        number: number.ok_or_else(|| refused("number must be that of a take-over"))?.into(),
+        is_take_over: true,
+        time_ms: node.consensus.now_ms(),
+        site: asked.follower,
+        by: client(&request)?.name().to_string(),
+    };
+    require_level(&node, level::TAKE_OVER_NOTICES).await?;
+    node.second_sites.give_way(offer, lead).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 /// For followers: reports what runs and what was pulled there. Retention spares these images for up to 30 days.

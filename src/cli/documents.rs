@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
-use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::{DocumentKind, DocumentName};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
@@ -480,7 +479,7 @@ async fn show_risks(node: &Node, name: &DocumentName, text: Option<String>) -> b
 
 /// Says what a dry run cannot know: a site that follows another one refuses to change its copies of accounts and rules.
 async fn warn_of_copy(node: &Node, name: &DocumentName) -> anyhow::Result<()> {
-    if !is_account_document(name) {
+    if !name.is_mirrored() {
         return Ok(());
     }
     let follows = if TeamOwner::with_short_list(node).await?.is_some() {

@@ -27,7 +27,7 @@ const WITHOUT_DRY_RUN: [(&str, &str); 5] = [
         "login, logout, registry use, dev node, edit, cluster resize, cluster upgrade, cluster confirm-move, cluster recover, \
          node drain, node decommission, node replace, node remove, node rebuild, hook skip, \
          unblock, user add, user password, user groups, user revoke, robot add, robot token, robot groups, \
-         follow hand-over, follow take-over, cluster abandon-restore, cluster mark-gap, scanner init, scanner retire-key",
+         follow hand-over, follow take-over, cluster abandon-restore, cluster mark-gap, retention confirm, scanner init, scanner retire-key",
     ),
     ("Another command is its dry run, or the same one without an option", "fsck, running, policy test, export"),
     ("It only tests something, or writes files of its own", "drill, scrub run, hook test, completions, node-setup"),

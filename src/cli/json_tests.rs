@@ -21,6 +21,7 @@ const WITHOUT_JSON: [(&str, &[&str]); 4] = [
             "cluster upgrade",
             "cluster abandon-restore",
             "cluster mark-gap",
+            "retention confirm",
             "scanner init",
             "scanner retire-key",
         ],

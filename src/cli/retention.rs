@@ -5,13 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
-use flotilla_raft::DocumentName;
+use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, StatusCode};
 
 use super::api::{self, Node, Query};
 use super::confirm::NoQuestion;
 use super::gc::paused;
-use super::output::{complain, counted, progress, table, time};
+use super::output::{complain, counted, progress, say, table, time};
 use super::teams::{self, TeamOwner};
 use crate::api::retention::{RetentionCoverage, RetentionPlan, RetentionReport};
 use crate::documents::delegation::{has_teams, is_retention};
@@ -42,6 +42,17 @@ pub(super) enum Retention {
         #[command(flatten)]
         query: Query,
     },
+    /// Accept a team's rules that were copied from another site, so that retention resumes for that team after an hour
+    ///
+    /// Example: `flotilla retention confirm payments`
+    Confirm {
+        /// The team that `flotilla status` names
+        #[arg(value_parser = |team: &str| DocumentName::new(DocumentKind::Retention, team))]
+        team: DocumentName,
+
+        #[command(flatten)]
+        node: Node,
+    },
 }
 
 /// Print the tags that no rule keeps, and when their deletion begins
@@ -62,6 +73,14 @@ impl Retention {
         api::run(async {
             match self {
                 Self::Plan(plan) => plan.run().await,
+                Self::Confirm { team, node } => {
+                    let path = format!("/api/v1/retention/confirm/{}", team.name());
+                    node.send(Method::POST, &path, |request| request).await?;
+                    say(format_args!(
+                        "Confirmed {team}. Its rules start deleting in an hour: check `flotilla retention plan`."
+                    ));
+                    Ok(())
+                }
                 Self::Run { dry_run: true, query, .. } => query.print(Method::GET, PLAN, dry_run).await.map(drop),
                 Self::Run { dry_run: false, query, .. } => {
                     query.print(Method::POST, "/api/v1/retention/run", report).await.map(drop)

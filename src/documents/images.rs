@@ -7,7 +7,7 @@ use flotilla_raft::rules::Rules;
 use flotilla_raft::{RepositoryName, Tag};
 
 use super::registry_names::RegistryNames;
-use super::scanner::ScanSettings;
+use super::scan_settings::ScanSettings;
 use super::settings::Settings;
 use super::upstreams::Upstream;
 

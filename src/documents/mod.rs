@@ -33,6 +33,7 @@ pub(crate) mod initial_policies;
 pub(crate) mod issuer;
 mod lookalikes;
 pub(crate) mod members;
+pub(crate) mod merge;
 #[cfg(test)]
 mod mistake_tests;
 pub(crate) mod named_files;
@@ -54,6 +55,7 @@ pub(crate) mod retention_copy;
 pub(crate) mod revocations;
 pub(crate) mod rights;
 pub(crate) mod scan_limit;
+pub(crate) mod scan_settings;
 pub(crate) mod scanner;
 #[cfg(test)]
 pub(crate) mod schema;
@@ -277,7 +279,7 @@ impl Document {
                 (kind.to_string(), None)
             }
             DocumentKind::Scanner => {
-                ScannerKeys::parse(padded).map_err(|invalid| at(&invalid))?;
+                level = ScannerKeys::parse(padded).map_err(|invalid| at(&invalid))?.level();
                 (kind.to_string(), None)
             }
             DocumentKind::Unknown => return Err(at(&"this release does not know its kind")),

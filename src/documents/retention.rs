@@ -9,11 +9,10 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules};
-use flotilla_raft::second_site::FollowScope;
 use serde::Deserialize;
 
 use super::delegation::{self, Delegation, Part};
-use super::retention_copy::scope_of;
+use super::retention_copy::CopyReach;
 #[cfg(test)]
 use super::stand_ins;
 use super::teams::{Paths, Teams};
@@ -23,7 +22,7 @@ use crate::values::syntax::{or_empty, present};
 use crate::values::timestamp;
 use crate::values::{duration, size};
 
-pub(crate) use keeping::{CountedUnit, Kept, TagRule};
+pub(crate) use keeping::{CountedUnit, RetentionPolicy, TagRule};
 
 /// The maximum number of quotas: two for each delegation.
 const QUOTAS_MAX: usize = 2000;
@@ -175,12 +174,10 @@ pub(crate) struct RetentionRules {
     within: Option<Paths>,
     /// The paths in which nothing is looked at.
     except: Paths,
-    /// If the document is a copy from another site: the repositories for which it counts.
-    copied_for: Option<FollowScope>,
-    /// The rules of copies that reach beyond these repositories. Elsewhere, they keep tags, but delete none.
-    narrowed: Vec<(FollowScope, TagRule)>,
-    /// The same for scans.
-    narrowed_scans: Vec<(FollowScope, (GlobMatcher, usize))>,
+    /// If the document is a copy from another site: the repositories for which it may delete.
+    copy: Option<CopyReach>,
+    /// The teams whose copies wait for an administrator. Their paths are in `except`.
+    pub(crate) paused: Vec<String>,
     /// Tags that were imported after this time, in milliseconds since the Unix epoch, are left alone.
     imports_until_ms: Option<u64>,
 }
@@ -231,7 +228,7 @@ impl RetentionRules {
         };
         let scans = scans.map(|scans| scans.into_iter().enumerate().map(scan_rule).collect()).transpose()?;
         let space = SpaceRules { retained, quotas: quotas.collect::<Result<_, _>>()? };
-        Ok(Self { rules, scans, space, part, copied_for: scope_of(text), ..Self::default() })
+        Ok(Self { rules, scans, space, part, copy: CopyReach::in_text(text), ..Self::default() })
     }
 
     /// The rules of the default document, and then those of the others within their paths. `teams` are those of the
@@ -242,17 +239,21 @@ impl RetentionRules {
         let listed = std::mem::take(&mut merged.part).teams;
         let teams = delegation::of_retention(&listed, teams);
         let shortest_ms = merged.space.retained.iter().filter_map(|retained| retained.history_ms).min();
-        let mut marks = Vec::new();
-        for Self { rules, scans, space, part, copied_for, .. } in documents {
+        let mut extra = Vec::new();
+        for document in documents {
+            let Self { rules, scans, space, part, copy, .. } = document;
             let Some(team) = part.name.as_deref().and_then(|name| teams.get(name)) else { continue };
-            let is_followed = |pattern: &str| copied_for.as_ref().is_none_or(|scope| scope.covers(pattern));
+            let patterns = document.patterns();
+            let in_paths = patterns.iter().map(|(_, pattern)| pattern.as_str()).filter(|it| team.paths.covers(it));
+            if copy.as_ref().is_some_and(|reach| !reach.allows(in_paths)) {
+                merged.paused.push(team.name.clone());
+                team.paths.iter().for_each(|path| merged.except.insert(path));
+                extra.extend(team.paths.patterns().iter().map(|pattern| Retained::full_history(pattern)));
+                continue;
+            }
+
             for rule in scans.iter().flatten().filter(|(pattern, _)| team.paths.covers(pattern.as_str())) {
-                match copied_for {
-                    Some(scope) if !is_followed(rule.0.as_str()) => {
-                        merged.narrowed_scans.push((scope.clone(), rule.clone()))
-                    }
-                    _ => merged.scans.get_or_insert_default().push(rule.clone()),
-                }
+                merged.scans.get_or_insert_default().push(rule.clone());
             }
             for (rule, retained) in rules.iter().zip(&space.retained) {
                 if !team.paths.covers(retained.pattern()) {
@@ -262,7 +263,7 @@ impl RetentionRules {
                 // document that counted before its team had owners keeps its say, or that step would erase images.
                 let mut has_say = retained.history_ms.is_some() || listed.get(&team.name).is_some();
                 let mut history_ms = retained.history_ms;
-                if copied_for.is_some() {
+                if copy.is_some() {
                     // A copy can only undo a shorter history, or the other site could erase the history of this one.
                     has_say &= shortest_ms.is_some_and(|shortest_ms| history_ms.is_none_or(|own| own > shortest_ms));
                     history_ms = None;
@@ -270,31 +271,21 @@ impl RetentionRules {
                 if !has_say {
                     history_ms = Some(Retained::NO_SAY);
                 }
-
-                let mut patterns = vec![retained.pattern()];
-                match copied_for {
-                    Some(scope) if !is_followed(retained.pattern()) => {
-                        merged.narrowed.push((scope.clone(), rule.clone()));
-                        patterns = covered_by(rule, scope);
-                        marks.extend(patterns.iter().map(|pattern| Retained::new(pattern, &rule.selected, history_ms)));
-                        if has_say && rule.selected.is_empty() {
-                            marks.push(Retained::full_history(retained.pattern()));
-                        }
-                    }
-                    _ => {
-                        merged.rules.push(rule.clone());
-                        merged.space.retained.push(Retained { history_ms, ..retained.clone() });
-                    }
-                }
+                merged.rules.push(rule.clone());
+                merged.space.retained.push(Retained { history_ms, ..retained.clone() });
+                // By this, apply knows where owners decide what is deleted.
                 if has_say && team.owners.is_some() {
-                    let without_say = |pattern| Retained::new(pattern, &rule.selected, Some(Retained::NO_SAY));
-                    marks.extend(patterns.into_iter().map(without_say));
+                    extra.push(Retained::new(retained.pattern(), &rule.selected, Some(Retained::NO_SAY)));
                 }
             }
         }
-        // By these, apply knows where owners and narrowed rules decide what is deleted.
-        merged.space.retained.extend(marks);
+        merged.space.retained.extend(extra);
         merged
+    }
+
+    /// Whether the document is a copy from another site.
+    pub(super) fn is_copy(&self) -> bool {
+        self.copy.is_some()
     }
 
     /// The number of rules for tags that a plan with these rules looks at.
@@ -308,34 +299,19 @@ impl RetentionRules {
     }
 
     /// The same rules, for a run that leaves some paths alone, and the tags that were imported after a time.
-    pub(crate) fn except(self, paths: Paths, imports_until_ms: u64) -> Self {
-        Self { except: paths, imports_until_ms: Some(imports_until_ms), ..self }
+    pub(crate) fn except(mut self, paths: Paths, imports_until_ms: u64) -> Self {
+        paths.iter().for_each(|path| self.except.insert(path));
+        Self { imports_until_ms: Some(imports_until_ms), ..self }
     }
 
     /// Whether any rule decides about tags.
     pub(crate) fn limits_tags(&self) -> bool {
-        !self.rules.is_empty() || !self.narrowed.is_empty()
+        !self.rules.is_empty()
     }
 
     /// Whether a plan or a run with these rules looks at a repository, or at all that a pattern matches.
     pub(crate) fn looks_at(&self, pattern: &str) -> bool {
         self.within.as_ref().is_none_or(|paths| paths.covers(pattern)) && !self.except.covers(pattern)
-    }
-
-    /// Whether a document can be read, and only concerns the repositories of a scope.
-    pub(crate) fn is_within(text: &str, scope: &FollowScope) -> bool {
-        Self::parse(text).is_ok_and(|rules| rules.patterns().iter().all(|(_, pattern)| scope.covers(pattern)))
-    }
-
-    /// Whether a document can be read, and concerns any repository of a scope.
-    pub(crate) fn overlaps(text: &str, scope: &FollowScope) -> bool {
-        let Ok(rules) = Self::parse(text) else { return false };
-        // A scope only has wildcards at the end.
-        let widened = |(_, pattern): (String, String)| match pattern.split_once(['*', '?', '[', '{']) {
-            Some((prefix, _)) => format!("{prefix}**"),
-            None => pattern,
-        };
-        scope.overlaps(&FollowScope(rules.patterns().into_iter().map(widened).collect()))
     }
 
     /// The patterns for repositories, each after its place.
@@ -379,7 +355,7 @@ impl RetentionRules {
 
     /// Whether any rule deletes scans.
     pub(crate) fn limits_scans(&self) -> bool {
-        self.scans.as_ref().is_some_and(|scans| !scans.is_empty()) || !self.narrowed_scans.is_empty()
+        self.scans.as_ref().is_some_and(|scans| !scans.is_empty())
     }
 
     /// How many scans of an image are kept in a repository; `None` for all.
@@ -388,39 +364,14 @@ impl RetentionRules {
             return None;
         }
         let covering = self.scans.iter().flatten().filter(|(pattern, _)| pattern.is_match(repository.as_str()));
-        let mut kept = covering.map(|(_, newest)| *newest).max();
-        let mut is_limited = kept.is_some();
-        for (scope, (pattern, newest)) in &self.narrowed_scans {
-            if pattern.is_match(repository.as_str()) {
-                is_limited |= scope.covers(repository.as_str());
-                kept = kept.max(Some(*newest));
-            }
-        }
-        if is_limited { kept } else { None }
+        covering.map(|(_, newest)| *newest).max()
     }
 
     /// What is kept in a repository; `None` if no rule covers it, so that everything stays.
-    pub(crate) fn kept(&self, repository: &RepositoryName) -> Option<Kept<'_>> {
-        let narrowed = self.narrowed.iter().filter(|(scope, _)| scope.covers(repository.as_str()));
-        let all = self.rules.iter().chain(narrowed.map(|(_, rule)| rule));
-        let rules: Vec<_> = all.filter(|rule| rule.repositories.is_match(repository.as_str())).collect();
-        let mut kept = Kept::by(rules, self.imports_until_ms)?;
-        for (scope, rule) in &self.narrowed {
-            if !scope.covers(repository.as_str()) && rule.repositories.is_match(repository.as_str()) {
-                kept.rules.push(rule);
-            }
-        }
-        Some(kept)
+    pub(crate) fn kept(&self, repository: &RepositoryName) -> Option<RetentionPolicy<'_>> {
+        let rules = self.rules.iter().filter(|rule| rule.repositories.is_match(repository.as_str()));
+        RetentionPolicy::by(rules.collect(), self.imports_until_ms)
     }
-}
-
-/// The patterns of a scope whose repositories a rule covers without exception.
-fn covered_by<'a>(rule: &TagRule, scope: &'a FollowScope) -> Vec<&'a str> {
-    let reach = FollowScope(vec![rule.repositories.as_str().to_owned()]);
-    let is_covered = |pattern: &&str| {
-        if pattern.ends_with("**") { reach.covers(pattern) } else { rule.repositories.is_match(pattern) }
-    };
-    scope.0.iter().map(String::as_str).filter(is_covered).collect()
 }
 
 impl WrittenScanRule {

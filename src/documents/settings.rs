@@ -13,7 +13,7 @@ use serde::de::IgnoredAny;
 use super::alias::{Alias, check_alias};
 use super::protection::{Protection, by_field};
 use super::registry_names::RegistryNames;
-use super::scanner::ScanSettings;
+use super::scan_settings::ScanSettings;
 #[cfg(test)]
 use super::stand_ins;
 use super::upstreams::{Named, Upstream, registry_in};

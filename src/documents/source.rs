@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{DocumentKind, DocumentName, Registry};
+use flotilla_raft::{DocumentKind, DocumentName, Registry, Sharing};
 use flotilla_storage::StorageError;
 
 use super::account::secrets_in;
@@ -156,7 +156,7 @@ fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName
 
 /// Whether a document can belong to a source, and be deleted with it.
 pub(crate) fn has_source(name: &DocumentName) -> bool {
-    !matches!(name.kind(), DocumentKind::Block | DocumentKind::Revocations | DocumentKind::Scanner)
+    name.sharing() != Sharing::GrowOnly
 }
 
 /// What precedes the source. It has the name of the document, so that a copy under another name belongs to no source.

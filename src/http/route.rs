@@ -125,6 +125,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/gc/blobs/{digest}", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/retention/plan", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/api/v1/retention/preview", CaughtUp, &[("POST", ADMIN)]).also_for_owners().search(),
+        Resource::new("/api/v1/retention/confirm/{team}", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/retention/run", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/documents", CaughtUp, &[("GET", AUDIT), ("PUT", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/documents/preview", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
@@ -175,6 +176,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/source/documents", CaughtUp, &[("GET", FOLLOW)]),
         Resource::new("/api/v1/source/ended", CaughtUp, &[("GET", FOLLOW)]),
         Resource::new("/api/v1/source/former", CaughtUp, &[("POST", FOLLOW)]),
+        Resource::new("/api/v1/source/take-over", CaughtUp, &[("POST", FOLLOW)]),
         Resource::new("/api/v1/source/report", CaughtUp, &[("PUT", FOLLOW)]),
         Resource::new("/api/v1/tags/{repository}", CaughtUp, &[("GET", PULL)]),
         // The following resources name their repositories in the body and the query.

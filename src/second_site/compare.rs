@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use flotilla_raft::second_site::{FollowScope, is_account_document};
+use flotilla_raft::second_site::FollowScope;
 use flotilla_raft::{DocumentKind, DocumentName, RepositoryName};
 use flotilla_storage::StorageError;
 
@@ -234,7 +234,9 @@ impl DocumentDifferences {
     async fn find_deleted_here(&mut self, here: &Offer, theirs: &SourceDocuments) -> Result<(), FollowError> {
         let offer = here.clone();
         let mut listed = theirs.digests.clone();
-        listed.retain(|name, _| matches!(name.kind(), DocumentKind::Access | DocumentKind::Issuer));
+        listed.retain(|name, _| {
+            matches!(name.kind(), DocumentKind::Access | DocumentKind::Issuer | DocumentKind::Retention)
+        });
         let deleted = blocking(move || {
             let mut deleted = Vec::new();
             for (name, digest) in listed {
@@ -255,7 +257,7 @@ impl DocumentDifferences {
         let kept = self.kept.clone();
         let earlier = blocking(move || {
             let mut versions = Vec::new();
-            for name in kept.into_iter().filter(is_account_document) {
+            for name in kept.into_iter().filter(DocumentName::is_mirrored) {
                 versions.extend(offer.earlier_digests(&name)?.into_iter().map(|digest| (name.clone(), digest)));
             }
             Ok::<_, StorageError>(versions)
@@ -305,7 +307,7 @@ pub(super) async fn account_loss(
     if source.lead().number > 0 {
         lost = lost.or(differences.deleted_here.first());
     }
-    Ok(lost.map(|name| format!("this site has accounts or access rules that differ, such as {name}")))
+    Ok(lost.map(|name| format!("this site has accounts or rules that differ, such as {name}")))
 }
 
 /// The question for a person if this site would lose anything by following. Changes nothing.

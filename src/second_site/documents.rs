@@ -1,13 +1,9 @@
-//! Copies blocks, accounts and ended secrets from the other site (docs/adr/0030).
+//! Copies documents and revoked secrets from the other site (docs/adr/0030 and 0045).
 //!
 //! A document is only deleted here if the other site had exactly this version, so this site's own documents stay.
 
-mod retention;
-mod scanner;
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Context as _;
 use flotilla_raft::command::{AccountsChange, FollowAction};
 use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_raft::secrets::{
@@ -28,11 +24,11 @@ use super::protocol::{SourceDocuments, SourceEnded, TEXTS_MAX};
 use super::team_robots::{OwnAccess, SparedRobots, spare_own_tokens};
 use crate::documents::block::Block;
 use crate::documents::former_tag::FormerTag;
+use crate::documents::merge::{Merge, Origin};
 use crate::documents::parts::in_changes;
 use crate::documents::revocations::{NO_REVOCATIONS, revocations_name};
 use crate::documents::{self, Document, account_changes, readable};
 use crate::process::blocking::blocking;
-use crate::registry::other_clusters::contacts::KeyDifferences;
 
 /// The most documents that one log entry writes or deletes. Apply looks at all accounts for each entry, so thousands of
 /// robots must not take thousands of entries.
@@ -48,6 +44,16 @@ pub(super) enum Selection {
     Restrictions,
     /// All accounts and blocks, including their deletions.
     Everything,
+}
+
+impl Selection {
+    /// Where a version comes from. It `is_newer` if the version here is a copy, or outdated.
+    fn origin(self, is_newer: bool) -> Origin {
+        match self {
+            Self::Restrictions => Origin::OtherSite,
+            Self::Everything => Origin::Primary { is_newer },
+        }
+    }
 }
 
 /// What a round of copying was based on. Another round is only needed once any of this changes.
@@ -80,9 +86,6 @@ pub(super) struct UncopiedDocuments {
     pub(super) refused_robots: Vec<(DocumentName, String)>,
     /// Those that were deleted there before their texts could be fetched.
     vanished: Vec<DocumentName>,
-    /// The retention documents of which this site has a different version of its own.
-    pub(super) diverged: Vec<DocumentName>,
-    pub(super) scanner_keys: KeyDifferences,
 }
 
 impl DocumentCopier {
@@ -91,8 +94,6 @@ impl DocumentCopier {
         UncopiedDocuments {
             unreadable: self.uncopied.unreadable.iter().take(TEXTS_MAX).cloned().collect(),
             refused_robots: self.uncopied.refused_robots.iter().take(TEXTS_MAX).cloned().collect(),
-            diverged: self.uncopied.diverged.iter().take(TEXTS_MAX).cloned().collect(),
-            scanner_keys: self.uncopied.scanner_keys,
             vanished: self.uncopied.vanished.iter().take(TEXTS_MAX).cloned().collect(),
         }
     }
@@ -129,7 +130,7 @@ impl DocumentCopier {
             self.uncopied = round.mirror(listed).await?;
         } else {
             round.add_blocks(&listed).await?;
-            self.uncopied.scanner_keys = round.copy_scanner_keys(&listed, selection).await?;
+            round.copy_scanner_keys(&listed, selection).await?;
         }
 
         link.set_blocks_revision(theirs);
@@ -224,6 +225,28 @@ impl CopyRound<'_> {
         self.put_all(&wanted, listed, &BTreeSet::new(), Selection::Restrictions).await.map(drop)
     }
 
+    /// Adds the scanner keys of the other site, which only lists them if the accounts are copied.
+    async fn copy_scanner_keys(&self, listed: &SourceDocuments, selection: Selection) -> Result<(), FollowError> {
+        let Some(text) = listed.scanner.clone().filter(|_| self.here.has_accounts) else { return Ok(()) };
+        let name = DocumentName::default_of(DocumentKind::Scanner);
+        let version = OtherVersion { name, text, former_tags: Vec::new(), made_ms: 0 };
+        match self.decide(version, selection.origin(false)).await?.update {
+            DocumentUpdate::Put(document) => self.put(vec![*document], listed).await,
+            DocumentUpdate::Unchanged | DocumentUpdate::Dropped => Ok(()),
+        }
+    }
+
+    async fn decide(&self, version: OtherVersion, origin: Origin) -> Result<CopyDecision, FollowError> {
+        let here = self.here.clone();
+        let in_force = self.site.maintenance.documents().clone();
+        let now_ms = self.site.consensus.now_ms();
+        let decide = move || {
+            let Offer { registry, scope: followed, level, .. } = &here;
+            version.decide(&here, &Merge { registry, in_force: &in_force, followed, level: *level, now_ms }, origin)
+        };
+        Ok(blocking(decide).await??)
+    }
+
     /// Makes the documents here equal to those in the list. Returns the exceptions.
     async fn mirror(&self, listed: SourceDocuments) -> Result<UncopiedDocuments, FollowError> {
         let here = self.here.clone();
@@ -259,10 +282,9 @@ impl CopyRound<'_> {
         let (deleted_blocks, deleted_accounts) =
             deleted.into_iter().partition(|name| name.kind() == DocumentKind::Block);
         self.delete(deleted_accounts, &listed).await?;
-        let mut uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
+        let uncopied = self.put_all(&wanted, &listed, &copies, Selection::Everything).await?;
         self.delete(deleted_blocks, &listed).await?;
-        self.copy_retention(&listed, &mut uncopied).await?;
-        uncopied.scanner_keys = self.copy_scanner_keys(&listed, Selection::Everything).await?;
+        self.copy_scanner_keys(&listed, Selection::Everything).await?;
 
         // The next round would replace or delete whatever is recorded as a copy, and nobody here could change it.
         let mut copied = listed.digests;
@@ -341,9 +363,7 @@ impl CopyRound<'_> {
             }
             for version in versions {
                 let name = version.name.clone();
-                let here = self.here.clone();
-                let replaces = copies.contains(&name);
-                let decision = blocking(move || version.decide(&here, selection, replaces)).await??;
+                let decision = self.decide(version, selection.origin(copies.contains(&name))).await?;
                 match decision.update {
                     DocumentUpdate::Unchanged => {}
                     DocumentUpdate::Put(robot) if robot.is_team_robot() => {
@@ -361,7 +381,7 @@ impl CopyRound<'_> {
         }
         // These come last, because owners can take a name as soon as the rules at their own site no longer have it.
         let refused_robots = self.put_team_robots(team_robots, listed, copies).await?;
-        Ok(UncopiedDocuments { unreadable, refused_robots, vanished, ..UncopiedDocuments::default() })
+        Ok(UncopiedDocuments { unreadable, refused_robots, vanished })
     }
 
     /// Fetches the other site's versions of some documents, as far as they still exist.
@@ -485,23 +505,30 @@ struct OtherVersion {
 }
 
 impl OtherVersion {
-    /// Decides what becomes of the document here. Unless this version `replaces` a copy, a block here keeps
-    /// what it forbids. Does blocking I/O.
-    fn decide(self, here: &Offer, selection: Selection, replaces: bool) -> anyhow::Result<CopyDecision> {
+    /// Decides what becomes of the document here. Does blocking I/O.
+    fn decide(self, here: &Offer, merge: &Merge<'_>, origin: Origin) -> anyhow::Result<CopyDecision> {
         let own = here.stored_text(&self.name)?;
         let Some(theirs) = readable::at_level(&self.name, &self.text, here.level) else {
-            let only_restricts = self.name.kind() == DocumentKind::Block;
-            let may_grant_more = own.is_some() && !only_restricts;
+            // Without a team's retention rules, the default ones might delete more.
+            let may_grant_more =
+                own.is_some() && self.name.is_mirrored() && self.name.kind() != DocumentKind::Retention;
             let update = if may_grant_more { DocumentUpdate::Dropped } else { DocumentUpdate::Unchanged };
             return Ok(CopyDecision { update, is_fully_read: false });
         };
         let is_fully_read = theirs.text.trim() == self.text.trim();
 
-        let kept = if replaces { None } else { own.as_deref() };
-        let text = match self.name.kind() {
-            DocumentKind::Block => self.block_text(here, theirs.text, kept, selection)?,
-            _ => Some(theirs.text),
-        };
+        let mut text = theirs.text;
+        if self.name.kind() == DocumentKind::Block {
+            let mut block = Block::parse(&text)?;
+            if origin == Origin::OtherSite && here.has_blocked_since(&self.name, &block, self.made_ms)? {
+                return Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read });
+            }
+            if !self.former_tags.is_empty() {
+                block.add_former_tags(self.former_tags);
+                text = block.text();
+            }
+        }
+        let text = merge.text(&self.name, text, origin, &mut Vec::new())?;
         let Some(text) = text.filter(|text| own.as_deref().map(str::trim) != Some(text.trim())) else {
             return Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read });
         };
@@ -511,28 +538,6 @@ impl OtherVersion {
             // Two versions of a block may be too large together.
             None => Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read: false }),
         }
-    }
-
-    /// The text to store for a block: the other site's `text`, merged with the `own` version if there is one. Returns
-    /// `None` if that adds nothing.
-    fn block_text(
-        &self,
-        here: &Offer,
-        text: String,
-        own: Option<&str>,
-        selection: Selection,
-    ) -> anyhow::Result<Option<String>> {
-        let mut theirs = Block::parse(&text)?;
-        if selection == Selection::Restrictions && here.has_blocked_since(&self.name, &theirs, self.made_ms)? {
-            return Ok(None);
-        }
-        theirs.add_former_tags(self.former_tags.iter().cloned());
-        let Some(own) = own else {
-            let text = if self.former_tags.is_empty() { text } else { theirs.text() };
-            return Ok(Some(text));
-        };
-        let mut merged = Block::parse(own).with_context(|| format!("{} cannot be read here", self.name))?;
-        Ok(if merged.widen(&theirs) { Some(merged.text()) } else { None })
     }
 }
 

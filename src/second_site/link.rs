@@ -190,7 +190,8 @@ impl SiteLink {
     /// Fetches the texts of the named documents, or lists all documents if `names` is empty.
     pub(super) async fn documents(&self, names: &[DocumentName]) -> Result<SourceDocuments, FollowError> {
         let query = Vec::from_iter(names.iter().map(|name| ("name", name.to_string())));
-        let documents: SourceDocuments = self.get_json("documents", None, &query).await?;
+        let mut documents: SourceDocuments = self.get_json("documents", None, &query).await?;
+        documents.digests.extend(documents.retention.take().unwrap_or_default());
         self.remember_mark(documents.known);
         Ok(documents)
     }
@@ -223,6 +224,13 @@ impl SiteLink {
         self.send(Method::PUT, "api/v1/source/report", |request| request.query(&query).json(report)).await?;
         self.progress.lock().reported = asked;
         Ok(())
+    }
+
+    /// Tells the former primary that this site has taken over.
+    pub(super) async fn announce_take_over(&self, number: u64) -> Result<(), FollowError> {
+        let query = self.query(None);
+        let fill = |request: RequestBuilder| request.query(&query).query(&[("number", number)]);
+        self.send(Method::POST, "api/v1/source/take-over", fill).await.map(drop)
     }
 
     /// Sends a GET request to a route below `/api/v1/source/`, with `more` query parameters, and parses the response.

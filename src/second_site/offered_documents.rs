@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::Levels;
-use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor};
 use flotilla_storage::{Algorithm, Digest, StorageError};
@@ -16,9 +15,16 @@ use crate::documents::scanner::ScannerKeys;
 use crate::documents::source::{for_another_site, keeping_source, original_source_in, without_source};
 use crate::documents::{readable, retention_copy};
 
-/// The kinds of documents that are copied, the most urgent first. Only blocks are copied without `accounts`.
-const KINDS: [DocumentKind; 5] =
-    [DocumentKind::Block, DocumentKind::User, DocumentKind::Robot, DocumentKind::Issuer, DocumentKind::Access];
+/// The kinds of documents that are copied, the most urgent first. A team's retention rules precede the access document that puts
+/// them into effect.
+const KINDS: [DocumentKind; 6] = [
+    DocumentKind::Block,
+    DocumentKind::User,
+    DocumentKind::Robot,
+    DocumentKind::Issuer,
+    DocumentKind::Retention,
+    DocumentKind::Access,
+];
 
 /// The most changes of a document that the other site may have missed for the two to count as the same document.
 const EARLIER_VERSIONS_MAX: usize = 20;
@@ -26,7 +32,7 @@ const EARLIER_VERSIONS_MAX: usize = 20;
 impl Offer {
     /// Whether a document is of a kind that is copied.
     pub(super) fn offers_document(&self, name: &DocumentName) -> bool {
-        name.kind() == DocumentKind::Block || (self.has_accounts && KINDS.contains(&name.kind()))
+        name.kind() == DocumentKind::Block || (self.has_accounts && name.is_mirrored())
     }
 
     /// A sort key that puts the most urgent documents first.
@@ -39,40 +45,15 @@ impl Offer {
         let ended = if self.has_accounts { self.registry.kind_revision(DocumentKind::Revocations)? } else { 0 };
         let blocks = self.registry.kind_revision(DocumentKind::Block)?;
         let accounts = self.accounts_revision()?;
-        let retention = if self.has_accounts { self.registry.kind_revision(DocumentKind::Retention)? } else { 0 };
         // The scope does not matter, because a key of the scanner can pull every image.
         let scanner = self.registry.kind_revision(DocumentKind::Scanner)?;
-        Ok(blocks.max(ended).max(accounts).max(retention).max(scanner))
+        Ok(blocks.max(ended).max(accounts).max(scanner))
     }
 
     /// The keys of this site's scanner.
     pub(crate) fn scanner_keys(&self) -> Result<ScannerKeys, StorageError> {
         let text = self.stored_text(&DocumentName::default_of(DocumentKind::Scanner))?;
         Ok(text.and_then(|text| ScannerKeys::parse(&text).ok()).unwrap_or_default())
-    }
-
-    /// Whether a document is the retention document of a team, and these are copied.
-    pub(super) fn offers_retention_of(&self, name: &DocumentName) -> bool {
-        self.has_accounts && name.kind() == DocumentKind::Retention && !name.is_default()
-    }
-
-    /// The text of a team's retention document for the other site; `None` for any other document.
-    pub(crate) fn retention_text(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
-        if !self.offers_retention_of(name) {
-            return Ok(None);
-        }
-        Ok(self.stored_text(name)?.map(|text| for_another_site(name, text)))
-    }
-
-    /// The digests of the retention documents of teams; `None` if these are not offered.
-    pub(crate) fn retention_digests(&self) -> Result<Option<BTreeMap<DocumentName, Digest>>, StorageError> {
-        let mut digests = BTreeMap::new();
-        for name in self.registry.document_names_of(DocumentKind::Retention)? {
-            if let Some(text) = self.retention_text(&name)? {
-                digests.insert(name.clone(), content_digest(&name, &text));
-            }
-        }
-        Ok(self.has_accounts.then_some(digests))
     }
 
     /// Those of some documents that are still as a restore has loaded them.
@@ -91,11 +72,11 @@ impl Offer {
         Ok(restored)
     }
 
-    /// The revision at which a copied account or access rule last changed.
+    /// The revision at which a mirrored document last changed.
     pub(super) fn accounts_revision(&self) -> Result<u64, StorageError> {
         let mut last = 0;
         if self.has_accounts {
-            for kind in [DocumentKind::User, DocumentKind::Robot, DocumentKind::Issuer, DocumentKind::Access] {
+            for kind in KINDS.into_iter().filter(|kind| *kind != DocumentKind::Block) {
                 last = last.max(self.registry.kind_revision(kind)?);
             }
         }
@@ -164,7 +145,7 @@ impl Offer {
     pub(crate) fn sources(&self) -> Result<BTreeMap<DocumentName, String>, StorageError> {
         let mut sources = BTreeMap::new();
         for name in self.registry.document_names()? {
-            if !self.has_accounts || !is_account_document(&name) {
+            if !self.has_accounts || !name.is_mirrored() {
                 continue;
             }
             let text = self.stored_text(&name)?.unwrap_or_default();
@@ -202,7 +183,7 @@ impl Offer {
 
     /// Whether the history of a document has a version with this digest.
     pub(crate) fn has_had_document(&self, name: &DocumentName, digest: Digest) -> Result<bool, StorageError> {
-        if !self.offers_document(name) && !self.has_changed_retention_as_primary(name)? {
+        if !self.offers_document(name) {
             return Ok(false);
         }
         let mut before = None;
@@ -213,16 +194,6 @@ impl Offer {
             before = Some(revision);
         }
         Ok(false)
-    }
-
-    /// Whether this site has changed a team's retention document in its present role. What it did as a replica, such as
-    /// deleting its own version to get the copy, is no decision for the other site.
-    fn has_changed_retention_as_primary(&self, name: &DocumentName) -> Result<bool, StorageError> {
-        if !self.offers_retention_of(name) {
-            return Ok(false);
-        }
-        let Some((revision, _)) = self.registry.document_version(name, None)? else { return Ok(false) };
-        Ok(self.registry.follows()?.iter().all(|record| record.since < revision || !record.scope.overlaps(&self.scope)))
     }
 
     /// Whether the last change of a document is a deletion that was not copied from another site.

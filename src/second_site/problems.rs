@@ -38,11 +38,20 @@ impl SecondSites {
             problems.extend(self.warnings(record));
         }
         if let Some(problem) =
-            ended_key_problem(&self.maintenance.documents().scanner(self.consensus.registry())?.content)
+            retired_key_problem(&self.maintenance.documents().scanner(self.consensus.registry())?.content)
         {
-            // It is more serious than the other problems of the keys.
-            problems.retain(|other| other.key() != problem.key());
             problems.push(problem);
+        }
+        for team in self.maintenance.documents().paused_retention(self.consensus.registry())? {
+            let message = format!(
+                "retention is paused for the team {team}: its rules from the other site have replaced different ones, or \
+                 also cover repositories that are not replicated"
+            );
+            let remedy = format!(
+                "Check `flotilla get retention/{team}` and `flotilla history retention/{team}`. Then run \
+                 `flotilla retention confirm {team}`"
+            );
+            problems.push(Problem::new(ProblemKind::DocumentIneffective, format!("retention/{team}"), message, remedy));
         }
         // The other site can remove a team, and whoever does so sees no plan for this site.
         if records.iter().any(FollowRecord::receives_accounts) {
@@ -104,28 +113,6 @@ impl SecondSites {
                           what this site has: the robot is then copied";
             found.push(Problem::new(ProblemKind::DocumentIneffective, robot, message, remedy));
         }
-        for document in &contact.diverged {
-            let message =
-                format!("{document} differs from that of the source of {name}, and counts after the next switch");
-            let remedy = "Compare the two, and apply the rules that you want at both sites. Before you delete it here, check \
-                          whether it keeps tags that are not replicated";
-            found.push(Problem::new(ProblemKind::DocumentIneffective, document, message, remedy));
-        }
-        if contact.scanner_keys.is_unknown_here {
-            let message = format!("the scans that {name} copies do not count, because their key is unknown here");
-            let remedy =
-                "Run `flotilla scanner retire-key` here, and give this site the Secret or key file of the other one";
-            found.push(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy));
-        }
-        if contact.scanner_keys.is_ended_only_here {
-            let message = format!("the source of {name} still accepts a scanner key that has been retired here");
-            let remedy = "Run `flotilla scanner retire-key` there, and give both sites the same new key";
-            found.push(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy));
-        } else if contact.scanner_keys.is_revoked_only_here {
-            let message = format!("the source of {name} still trusts the scans of a key that has been revoked here");
-            let remedy = "Remove it from `former_keys` there, with `flotilla edit scanner`";
-            found.push(Problem::new(ProblemKind::DocumentIneffective, SCANNER_DOCUMENT, message, remedy));
-        }
         let difference_ms = contact.clock_ahead_ms.unsigned_abs();
         if difference_ms >= CLOCKS_DIFFER_MS {
             let direction = if contact.clock_ahead_ms > 0 { "ahead" } else { "behind" };
@@ -141,12 +128,12 @@ impl SecondSites {
     }
 }
 
-/// The problem of a site that still accepts a scanner key that another one has ended.
-fn ended_key_problem(keys: &ScannerKeys) -> Option<Problem> {
-    let (message, remedy) = if keys.is_current_ended_elsewhere() {
+/// The problem of a site that still accepts a scanner key that another one had retired before the upgrade.
+fn retired_key_problem(keys: &ScannerKeys) -> Option<Problem> {
+    let (message, remedy) = if keys.is_current_retired_elsewhere() {
         (
             "this site still accepts a scanner key that another site has retired",
-            "Run `flotilla scanner retire-key` here, and give both sites the same new key",
+            "Run `flotilla scanner retire-key` here, and give this site a new key",
         )
     } else if keys.trusts_key_revoked_elsewhere() {
         (
@@ -179,6 +166,16 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
                  this site has; with --dry-run, it names them, and how to keep them"
             ),
         ),
+        _ if record.is_from_notice() => Problem::new(
+            ProblemKind::FollowStopped,
+            name,
+            format!("pushes to {} have stopped: {reason}", record.scope.0.join(", ")),
+            format!(
+                "To become a replica, apply a `follow` document for that site, and run `flotilla follow resume`. To overrule \
+                 it, run `flotilla follow take-over {name}`"
+            ),
+        )
+        .degrading(),
         (_, FollowRole::Superseded { .. } | FollowRole::Joining(Some(_))) => stopped(
             format!("has stopped: {reason}"),
             &format!(

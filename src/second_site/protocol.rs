@@ -504,11 +504,11 @@ pub(crate) struct SourceDocuments {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schema(value_type = BTreeMap<String, SourceOrigin>))]
     pub(crate) origins: BTreeMap<DocumentName, SourceOrigin>,
-    /// The digests of the retention documents of teams, if these are offered.
+    /// The digests of the teams' retention documents again. Sites of the previous release only have them here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<BTreeMap<String, String>>))]
     pub(crate) retention: Option<BTreeMap<DocumentName, Digest>>,
-    /// The fingerprints of the scanner's keys.
+    /// The fingerprints of the scanner's keys, for sites of the previous release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scanner_keys: Option<KeyFingerprints>,
     /// The document `scanner`, if the accounts are followed.

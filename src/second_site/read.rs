@@ -105,8 +105,7 @@ impl Follower {
 
     /// Records in memory that the source has just answered, so that every node can show it without a log entry.
     async fn record_contact(&self, now_ms: u64, clock_ahead_ms: i64, is_account_circle: bool) {
-        let UncopiedDocuments { unreadable, refused_robots, diverged, scanner_keys, .. } =
-            self.documents.lock().await.copier.uncopied();
+        let UncopiedDocuments { unreadable, refused_robots, .. } = self.documents.lock().await.copier.uncopied();
         let mut backlog = self.backlog.lock();
         backlog.contact_ms = Some(now_ms);
         let contact = SourceContact {
@@ -115,8 +114,6 @@ impl Follower {
             clock_ahead_ms,
             unreadable,
             refused_robots,
-            diverged,
-            scanner_keys,
             is_account_circle,
         };
         self.site.maintenance.contacts().hear_source(self.record.name.clone(), contact);

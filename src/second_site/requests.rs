@@ -4,8 +4,8 @@ use actix_web::ResponseError as _;
 use actix_web::http::header::WARNING;
 use actix_web::http::{Method, StatusCode};
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::second_site::{FollowRecord, FollowRole, is_account_document};
-use flotilla_raft::{Actor, Outcome, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::second_site::{FollowRecord, FollowRole};
+use flotilla_raft::{Actor, DocumentName, Outcome, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::StorageError;
 use uuid::Uuid;
 
@@ -65,7 +65,7 @@ impl SecondSites {
         let this = self.clone();
         let copies = blocking_http(move || this.copies()).await?;
         // After a restore or a switch, it is not known which accounts are copies until the source has listed them.
-        let are_unknown = record.standing.copies_accounts && !copies.keys().any(is_account_document);
+        let are_unknown = record.standing.copies_accounts && !copies.keys().any(DocumentName::is_mirrored);
         if let Some(document) = Actor::parse(account).login_document()
             && (are_unknown || copies.contains_key(&document))
         {

@@ -72,6 +72,7 @@ impl RoleCheck {
 
     /// Polls the other site until an answer calls for a new role, and returns the action for that role.
     async fn keep_asking(&self) -> Result<FollowAction, FollowError> {
+        let mut has_announced = false;
         loop {
             if self.serves_copies() {
                 self.link.set_status(&self.site.status(&self.record)?);
@@ -90,6 +91,13 @@ impl RoleCheck {
                     return Ok(action);
                 }
                 self.site.learn(&self.record, &other.terms).await?;
+                // A site without any claim would accept it now, for example because it was restored since.
+                if self.must_announce_to(other) && (!has_announced || other.claims().is_empty()) {
+                    has_announced = true;
+                    if let Err(error) = self.link.announce_take_over(self.record.lead().number).await {
+                        tracing::info!(follow = self.link.follow.name, %error, "the former primary has not given way");
+                    }
+                }
             }
             self.store_error(&answer).await?;
             self.answers.send_replace(answer.ok());
@@ -97,6 +105,16 @@ impl RoleCheck {
             let pause = if self.record.role == FollowRole::HandingOver { ASK_EVERY_HANDING_OVER } else { ASK_EVERY };
             sleep(pause).await;
         }
+    }
+
+    /// Whether the other site still takes pushes after a take-over here, and has no document by which it would notice that.
+    fn must_announce_to(&self, other: &SiteInfo) -> bool {
+        self.record.has_taken_over()
+            && self.record.lead().is_take_over
+            && self.record.source.is_some()
+            && other.terms.level >= level::TAKE_OVER_NOTICES
+            && other.takes_pushes(self.link.own)
+            && other.claims().iter().all(|claim| !claim.is_about_you)
     }
 
     /// The action that an answer of the other site calls for, if any.

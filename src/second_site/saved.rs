@@ -54,6 +54,8 @@ impl SiteRole {
     /// The role of a record, for a backup; `None` if a new document would get the same role anyway.
     fn of(record: FollowRecord) -> Option<Self> {
         let role = match record.role {
+            // The replica tells a restored site again.
+            _ if record.is_from_notice() => return None,
             FollowRole::Leading => BackedUpRole::Leading,
             FollowRole::Following => BackedUpRole::Following,
             FollowRole::Stopped(_) | FollowRole::HandingOver | FollowRole::Superseded { .. } => BackedUpRole::Waiting,

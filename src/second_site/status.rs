@@ -273,9 +273,12 @@ impl SecondSites {
         self.maintenance.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
     }
 
-    /// The status of each document, by name. Does blocking I/O.
+    /// The status of each document, by name, and of each replica that has stopped pushes here. Does blocking I/O.
     pub(crate) fn statuses(&self) -> Result<Vec<FollowStatus>, StorageError> {
-        self.declared()?.iter().map(|declared| self.status_of_document(declared)).collect()
+        let declared = self.declared()?;
+        let notices = self.consensus.registry().follows()?.into_iter().filter(FollowRecord::is_from_notice);
+        let of_documents = declared.iter().map(|declared| self.status_of_document(declared));
+        of_documents.chain(notices.map(|record| self.status(&record))).collect()
     }
 
     /// The status of a document, even if it has not taken effect or its worker keeps failing.

@@ -185,6 +185,11 @@ impl SecondSites {
     /// # Errors
     /// 404 without such a document, 409 if another document follows its repositories, 503 without a quorum.
     pub(crate) async fn take_over(&self, name: &DocumentName) -> Result<FollowStatus, HttpError> {
+        self.consensus.read_barrier().await?;
+        if let Some(notice) = self.consensus.registry().follow(name)?.filter(FollowRecord::is_from_notice) {
+            self.change_role(&notice, FollowAction::TakeOver { above: 0 }).await?;
+            return Ok(self.status(&self.consensus.registry().follow(name)?.unwrap_or(notice))?);
+        }
         let follow = self.current(name).await?.follow;
         let records = self.consensus.registry().follows()?;
         let in_the_way = records

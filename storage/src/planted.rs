@@ -46,6 +46,10 @@ pub enum Bug {
     TakeOverKeepsNumber,
     /// A site ignores the secrets that have ended at the other site.
     IgnoreEndedSecrets,
+    /// A replica keeps its own version of a team's retention document.
+    KeepOwnRetention,
+    /// A site ignores the scanner keys that the other site has retired.
+    IgnoreRetiredKeys,
     /// A follower keeps serving the layers of the images that its source has deleted.
     ServeDeletedLayers,
     /// The quotas of a follower apply to the changes that it copies.

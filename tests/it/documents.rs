@@ -219,3 +219,20 @@ fn a_pattern_that_does_less_than_it_seems_gets_a_warning() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_deleted_robot_leaves_the_rules_of_its_team() -> Result<()> {
+    let options = chaos_tests::cluster::Options { nodes: 1, ..Default::default() };
+    crate::fixture::on_cluster_with(options, async |cluster| {
+        let client = cluster.client();
+        let rules = "{who: ['robot:pay.ci', 'user:ann'], may: push, repositories: ['pay/**']}";
+        client.apply("{kind: access, delegations: [{name: pay, path: pay, owners: ['user:lead']}]}").await?;
+        client.apply("{kind: robot, name: pay.ci, team: pay, tokens: []}").await?;
+        client.apply(&format!("# Ask Ann.\n{{kind: access, name: pay, rules: [{rules}]}}")).await?;
+        crate::fixture::succeeds(cluster, &["delete", "robot/pay.ci", "--yes"]).await?;
+        let text = client.get("/api/v1/documents/access/pay").await?.expect(&[200])?.text();
+        ensure!(text.contains("user:ann") && !text.contains("pay.ci"), "{text}");
+        client.get("/api/v1/documents/robot/pay.ci").await?.expect(&[404])?;
+        Ok(())
+    })
+}

@@ -413,6 +413,23 @@ fn a_restored_tag_can_be_rolled_back_to_the_revision_that_is_listed() -> Result<
 }
 
 #[test]
+fn an_import_names_every_document_that_it_would_replace_and_only_a_restore_does_not_ask() -> Result<()> {
+    with_backup(async |it| {
+        let rule = |count: u8| format!("{{kind: retention, rules: [{{repositories: app, keep_newest: {count}}}]}}");
+        it.cluster.client().apply(&rule(1)).await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.cluster.client().apply(&rule(50)).await?;
+        it.fails("import --everything --skip-deleted @archive", "are imported: retention/default").await?;
+        it.succeeds("get retention/default", "keep_newest: 50").await?;
+
+        it.reinstall().await?;
+        it.cluster.client().apply(&rule(50)).await?;
+        it.succeeds("import --everything @archive", "unless Git declares them: retention/default").await?;
+        it.succeeds("get retention/default", "keep_newest: 1").await
+    })
+}
+
+#[test]
 fn a_rehearsal_needs_a_new_cluster_and_makes_no_backups() -> Result<()> {
     with_backup(async |it| {
         it.succeeds("block app:v1 --reason bad --yes", "").await?;

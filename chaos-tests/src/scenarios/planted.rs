@@ -17,7 +17,7 @@ const SITES: &[&str] = &["two-sites", "--minutes", "10", "--jobs", "4", "--shrin
 const RESTORES: &[&str] = &["restores", "--minutes", "5", "--jobs", "4", "--shrink-seconds", "0"];
 
 /// Each bug, the scenario that finds it, and what that must complain about: one of these.
-const BUGS: [(&str, &[&str], &[&str]); 21] = [
+const BUGS: [(&str, &[&str], &[&str]); 23] = [
     ("AcknowledgeBeforeSync", &["crash", "--times", "3"], &["the end of the log is missing"]),
     ("ReadWithoutBarrier", &["run", "--minutes", "3"], &["stale read"]),
     ("IgnoreSickness", &["run", "--minutes", "1"], &["the healthy nodes made no progress"]),
@@ -34,6 +34,8 @@ const BUGS: [(&str, &[&str], &[&str]); 21] = [
     // A hand-over only ends when the other site has a later lead.
     ("TakeOverKeepsNumber", SITES, &["the site that has just taken over must lead", r#"state: "handing-over""#]),
     ("IgnoreEndedSecrets", SITES, &["a token that has ended must not work again"]),
+    ("KeepOwnRetention", SITES, &["the replica has another retention/ops"]),
+    ("IgnoreRetiredKeys", SITES, &["the sites have retired different scanner keys"]),
     ("ServeDeletedLayers", SITES, &["what the source has deleted must not be served"]),
     ("QuotaStopsCopies", SITES, &["quota"]),
     ("IgnoreFollowerReports", SITES, &["retention must spare what runs at a follower"]),

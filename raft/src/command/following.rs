@@ -189,6 +189,16 @@ pub enum FollowAction {
     /// Erases what the source has deleted from a repository. If that is too much for one entry, the answer is
     /// [`crate::Outcome::Unfinished`].
     Erase(RepositoryName),
+    /// Creates a record without a document, which stops pushes because a replica says that it has taken over. From level
+    /// 11 on.
+    GiveWay {
+        /// The repositories that the replica has followed.
+        scope: FollowScope,
+        /// The paths of this site's upstreams within the scope, which keep working.
+        caches: FollowScope,
+        /// The lead of the replica.
+        to: Lead,
+    },
 }
 
 /// The role of a new document.

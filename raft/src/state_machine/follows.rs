@@ -40,6 +40,17 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         (None, FollowAction::Declare { .. } | FollowAction::Define { .. } | FollowAction::Restore(_)) => {
             first_record(name, action, &mut others)
         }
+        (None, FollowAction::GiveWay { scope, .. }) if state.level()? >= level::TAKE_OVER_NOTICES => {
+            // A document asks the other site itself, which cannot be forged.
+            let decides = |other: &FollowRecord| other.document > 0 || other.role != FollowRole::Leading;
+            if others
+                .iter()
+                .any(|other| other.role != FollowRole::Released && other.scope.overlaps(scope) && decides(other))
+            {
+                return conflict("a `follow` document decides who takes the pushes here".to_owned());
+            }
+            FollowRecord::new(name.clone(), scope.clone(), FollowRole::Joining(None))
+        }
         (None, _) => return outdated(name),
     };
     if others.len() >= FOLLOWS_MAX {
@@ -114,6 +125,14 @@ fn first_record(name: &DocumentName, action: &FollowAction, others: &mut Vec<Fol
         }
     }
 
+    // A document for the site that has taken over carries on the wait, so that `follow resume` can end it.
+    if matches!(action, FollowAction::Define { .. }) {
+        let scope = record.scope.clone();
+        for notice in others.extract_if(.., |other| other.is_from_notice() && scope.includes(&other.scope)) {
+            record.role = notice.role;
+        }
+    }
+
     let is_full = others.len() >= FOLLOWS_MAX;
     others.retain(|other| {
         let is_replaced = other.name == *name || other.scope.overlaps(&record.scope);
@@ -175,6 +194,10 @@ fn apply_action(
         FollowAction::Yield { scope, to } => {
             record.role = FollowRole::Superseded { scope: scope.clone(), by: to.clone() };
             record.is_exact = false;
+        }
+        FollowAction::GiveWay { scope, caches, to } if record.since == 0 => {
+            record.role = FollowRole::Superseded { scope: scope.clone(), by: to.clone() };
+            record.standing.caches = Some(caches.clone());
         }
         FollowAction::HandOver(other) if record.role == FollowRole::Leading => {
             record.role = FollowRole::HandingOver;

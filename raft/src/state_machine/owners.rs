@@ -15,7 +15,7 @@ use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, OwnerChange};
 use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
-use crate::second_site::{FollowRecord, is_account_document};
+use crate::second_site::FollowRecord;
 
 /// Changes the documents of teams.
 pub(super) fn change(state: &mut State<'_>, owners: &OwnerChange) -> Applied {
@@ -62,7 +62,8 @@ fn changed_basis(
     if let Some(record) = follows.iter().find(|record| record.awaits_accounts()) {
         return Ok(Some(record.name.clone()));
     }
-    if let Some(&name) = created.iter().find(|name| is_account_document(name))
+    let level = state.level()?;
+    if let Some(&name) = created.iter().find(|name| name.is_mirrored_at(level))
         && follows.iter().any(FollowRecord::receives_accounts)
     {
         return Ok(Some(name.clone()));

@@ -9,7 +9,7 @@ use crate::command::{Command, DocumentChange, UndoAction};
 use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::{DocumentName, RepositoryName};
-use crate::second_site::{FollowLag, FollowRecord, FollowRole, is_account_document};
+use crate::second_site::{FollowLag, FollowRecord, FollowRole};
 use crate::second_site_records::FollowRecords;
 
 /// The records of all `follow` documents.
@@ -135,15 +135,16 @@ fn cache_refusal(state: &State<'_>, repository: &RepositoryName) -> Result<Optio
     Ok(records.iter().filter(|record| record.knows_caches()).find_map(|record| record.refusal(repository)))
 }
 
-/// Refuses a change to an account or access rule that is copied from another site.
+/// Refuses a change to a document that is copied from another site.
 pub(super) fn document_refusal(state: &State<'_>, changes: &[DocumentChange]) -> Result<Option<Refusal>, StorageError> {
-    if state.level()? < level::SITES {
+    let level = state.level()?;
+    if level < level::SITES {
         return Ok(None);
     }
     for record in records(state)?.into_iter().filter(|record| record.role.copies()) {
         let copied: Vec<(DocumentName, Digest)> =
             state.get(&keys::follow_copied(record.name.name()))?.unwrap_or_default();
-        for DocumentChange { name, .. } in changes.iter().filter(|change| is_account_document(&change.name)) {
+        for DocumentChange { name, .. } in changes.iter().filter(|change| change.name.is_mirrored_at(level)) {
             if copied.iter().any(|(copy, _)| copy == name) {
                 return Ok(Some(Refusal::DocumentCopied { name: name.clone(), follow: record.name }));
             }

@@ -194,6 +194,8 @@ pub(crate) enum AuditVerb {
     ReportRestore,
     AbandonRestore,
     MarkGap,
+    ConfirmRetention,
+    AnnounceTakeOver,
     CompareImport,
     AwaitScanJobs,
     ReportCluster,

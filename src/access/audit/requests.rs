@@ -166,6 +166,7 @@ impl AuditRecord<'_> {
             ("POST", ["cluster", "upgrade"]) => unnamed(AuditVerb::CompleteUpgrade),
             ("POST", ["scrub"]) => unnamed(AuditVerb::Scrub),
             ("POST", ["gc", "run"]) => unnamed(AuditVerb::CollectGarbage),
+            ("POST", ["retention", "confirm", team]) => named(AuditVerb::ConfirmRetention, team),
             ("POST", ["retention", "run"]) => unnamed(AuditVerb::RunRetention),
             ("POST", ["hooks", hook, "test"]) => named(AuditVerb::TestHook, hook),
             ("POST", ["hooks", hook, "skip"]) => named(AuditVerb::SkipEvents, hook),
@@ -183,6 +184,7 @@ impl AuditRecord<'_> {
             ("PUT", ["clusters", cluster, "report"]) => named(AuditVerb::ReportCluster, cluster),
             ("POST", ["scanner", "news"]) => unnamed(AuditVerb::AwaitScanJobs),
             ("PUT", ["source", "report"]) => unnamed(AuditVerb::ReportSite),
+            ("POST", ["source", "take-over"]) => unnamed(AuditVerb::AnnounceTakeOver),
             ("POST", ["source", "former"]) => unnamed(AuditVerb::CompareSites),
             _ => Vec::new(),
         }

@@ -301,6 +301,8 @@ fn wording(verb: AuditVerb) -> VerbWording {
         AuditVerb::ReportRestore => words("reported", "report", "the progress of the restore"),
         AuditVerb::AbandonRestore => words("abandoned", "abandon", "the restore"),
         AuditVerb::MarkGap => words("marked", "mark", "a gap in the audit log"),
+        AuditVerb::ConfirmRetention => words("confirmed", "confirm", "the copied retention rules of the team {}"),
+        AuditVerb::AnnounceTakeOver => words("announced", "announce", "that a replica has taken over"),
         AuditVerb::CompareImport => words("compared", "compare", "an import with the deleted images"),
         AuditVerb::AwaitScanJobs => words("asked", "ask", "for images to scan"),
         AuditVerb::ReportCluster => words("reported", "report", "what runs in the cluster {}"),

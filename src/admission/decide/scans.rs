@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::documents::exception::Exception;
 use crate::documents::scan_limit::{SCAN_FAILED, ScanLimit};
-use crate::documents::scanner::ScanSettings;
+use crate::documents::scan_settings::ScanSettings;
 use crate::trust::scanning::findings::{self, DatedFinding};
 use crate::trust::scanning::stored::ScanTarget;
 use crate::trust::scanning::summary::{RETRY_AWAITED_AFTER, ScanOutcome, ScanResult, ScanSummary};

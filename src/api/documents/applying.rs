@@ -6,30 +6,29 @@ use std::path::Path;
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
 use flotilla_raft::command::{DocumentBatch, RestoreAction};
-use flotilla_raft::second_site::FollowRole;
+use flotilla_raft::second_site::{FollowRole, FollowScope};
 use flotilla_raft::secrets::{AccountOrigin, EndedRecords, SecretIndex as _, SecretTerms};
 use flotilla_raft::{Command, DocumentCondition, DocumentKind, DocumentName, Refusal, Registry, WholeState as _};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
 
 use super::copies::{CopyChanges, CopyHandling};
-use super::scanner_keys::{is_replica, keep_scanner_keys};
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
 use crate::documents::access_review::{AccessReview, ChangeAuthor};
 use crate::documents::delegation::{has_teams, is_retention};
 use crate::documents::follow::Follow;
-use crate::documents::in_force::{DocumentError, InForce};
+use crate::documents::in_force::DocumentError;
 use crate::documents::issuer::redirect_note_for;
+use crate::documents::merge::{Merge, MergeError, Origin};
 use crate::documents::ownership::Ownership;
 use crate::documents::restoring::{beneath_git, keep_declared_secrets};
 use crate::documents::retention::RetentionRules;
-use crate::documents::revocations::Revocations;
 use crate::documents::screening::Screened;
 use crate::documents::source::SyncWarning;
 use crate::documents::team_review::{TeamReview, keep_teams};
 use crate::documents::teams::Teams;
-use crate::documents::{self, Document, SpaceChange, account_changes, retention_copy};
+use crate::documents::{self, Document, SpaceChange, account_changes};
 use crate::events::hooks::{filter_warning, receiver_warnings};
 use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
@@ -83,7 +82,7 @@ pub(super) async fn commit(
 ) -> Result<u64, HttpError> {
     let secrets = terms.secrets();
     let propose_batch = |batch: DocumentBatch| async move {
-        if let Some(made_ms) = terms.restored_ms {
+        if let Origin::Restore { made_ms } = terms.origin {
             let accounts = account_changes::change(&node.consensus, batch, secrets).await.map_err(unavailable)?;
             let action = RestoreAction::Documents { change: Box::new(accounts), made_ms };
             return change(node, Command::Restore(Box::new(action))).await;
@@ -150,7 +149,7 @@ pub(in crate::api) async fn put_all(
     documents: Vec<Document>,
     expected: Option<u64>,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
-    put_on_terms(node, documents, Vec::new(), Terms { expected, ..Terms::default() }).await
+    put_on_terms(node, documents, Vec::new(), Terms::at(expected)).await
 }
 
 /// What a request says about its documents.
@@ -160,36 +159,39 @@ pub(crate) struct Terms {
     pub(super) expected: Option<u64>,
     /// The revision after which none may have changed.
     pub(super) unchanged_since: Option<u64>,
-    /// Whether they come from a backup.
-    pub(super) is_restored: bool,
-    /// If they are part of a restore of the cluster: their original time, in milliseconds since the Unix epoch.
-    pub(super) restored_ms: Option<u64>,
+    pub(super) origin: Origin,
     /// Whether an administrator wants ended passwords and tokens back.
     pub(super) revives_secrets: bool,
     pub(super) is_dry_run: bool,
-    /// Whether they are all documents of a source, such as a directory in Git.
-    pub(super) is_sync: bool,
-    /// Whether they were made from the versions in force.
-    pub(super) is_edit: bool,
-    /// Whether they are earlier versions.
-    pub(super) is_rollback: bool,
 }
 
 impl Terms {
+    /// The terms for documents that must each have a revision, if one is given.
+    pub(super) fn at(expected: Option<u64>) -> Self {
+        let origin = if expected.is_some() { Origin::Edit } else { Origin::Person };
+        Self { expected, origin, ..Self::default() }
+    }
+
     /// The terms for documents that were read at a revision, and must not have changed since.
     pub(crate) fn since(revision: u64, is_dry_run: bool) -> Self {
-        Self { unchanged_since: Some(revision), is_dry_run, is_edit: true, ..Self::default() }
+        Self { unchanged_since: Some(revision), is_dry_run, origin: Origin::Edit, ..Self::default() }
+    }
+
+    /// Whether their author has seen the versions that they replace.
+    fn has_read(self) -> bool {
+        let is_conditional = self.expected.is_some() || self.unchanged_since.is_some();
+        self.origin == Origin::Edit || (self.origin == Origin::Rollback && is_conditional)
     }
 
     fn secrets(self) -> SecretTerms {
-        let origin = if self.is_restored { AccountOrigin::Restored } else { AccountOrigin::Applied };
+        let origin = if self.origin.is_backup() { AccountOrigin::Restored } else { AccountOrigin::Applied };
         SecretTerms { origin, revives: self.revives_secrets }
     }
 
     /// A command that has read one document to change it must not print a password that does not work.
     fn copies(self) -> CopyHandling {
         match self.expected {
-            _ if self.is_sync || self.is_restored => CopyHandling::Skip,
+            _ if self.origin == Origin::Git || self.origin.is_backup() => CopyHandling::Skip,
             Some(_) => CopyHandling::EndOrRefuse,
             None => CopyHandling::EndOrSkip,
         }
@@ -237,23 +239,20 @@ pub(super) async fn plan(
     let now_ms = node.consensus.now_ms();
     let applied = node.consensus.applied_index();
     let actor = flotilla_raft::actor::current();
-    let has_read = terms.is_edit || terms.expected.is_some();
+    let level = node.consensus.level();
     blocking_http(move || {
         let mut documents = documents;
-        let mut kept = Vec::new();
-        if terms.restored_ms.is_some() {
-            kept = beneath_git(&registry, &mut documents)?;
-        } else if !terms.is_restored {
-            retention_copy::adopt(&mut documents);
-        } else if !terms.revives_secrets {
-            kept = keep_declared_secrets(&registry, &mut documents)?;
-        }
-        if terms.is_restored {
+        let mut kept = match terms.origin {
+            Origin::Restore { .. } => beneath_git(&registry, &mut documents)?,
+            Origin::Backup if !terms.revives_secrets => keep_declared_secrets(&registry, &mut documents)?,
+            _ => Vec::new(),
+        };
+        if terms.origin.is_backup() {
             kept.extend(keep_teams(&registry, &mut documents)?);
         }
         let teams = TeamReview::of(&registry, &in_force, &documents, &gone)?;
         if let Some(contradiction) = teams.contradiction()
-            && !terms.is_restored
+            && !terms.origin.is_backup()
         {
             return Err(refused(contradiction));
         }
@@ -279,17 +278,17 @@ pub(super) async fn plan(
             )));
         }
         let mut about_secrets = |name: &DocumentName| about_secrets.remove(name).unwrap_or_default();
+        let merge =
+            Merge { registry: &registry, in_force: &in_force, followed: &FollowScope::default(), level, now_ms };
         for mut document in documents {
-            if document.name.kind() == DocumentKind::Revocations {
-                keep_revocations(&registry, &in_force, &mut document, now_ms)?;
-            }
-            if document.name.kind() == DocumentKind::Scanner {
-                let keys = in_force.scanner(&registry)?.content;
-                let may_revoke = has_read && !terms.is_rollback;
-                let is_replica = is_replica(&registry)?;
-                keep_scanner_keys(&keys, &mut document, terms.is_restored, may_revoke, is_replica).map_err(refused)?;
-            }
-            if !terms.is_restored {
+            let text = std::mem::take(&mut document.text);
+            document.text = match merge.text(&document.name, text, terms.origin, &mut document.warnings) {
+                Ok(Some(text)) => text,
+                Ok(None) => continue,
+                Err(MergeError::Storage(error)) => return Err(error.into()),
+                Err(MergeError::Invalid(invalid)) => return Err(refused(invalid)),
+            };
+            if !terms.origin.is_backup() {
                 check_no_secret(&registry, &document, &config.secrets_dir)?;
             }
             let flaw = document
@@ -299,7 +298,7 @@ pub(super) async fn plan(
             match &flaw {
                 // The nodes have had this text before, so none is too old for it.
                 _ if was_in_force(&registry, &document)? => document.level = 0,
-                Some(flaw) if !terms.is_restored => return Err(refused(flaw)),
+                Some(flaw) if !terms.origin.is_backup() => return Err(refused(flaw)),
                 _ => {}
             }
             let (revision, result) = compare(&registry, &document, terms)?;
@@ -311,7 +310,9 @@ pub(super) async fn plan(
                     .warnings
                     .extend(Ownership { registry: &registry, in_force: &in_force, teams }.warnings(&document)?);
                 change.warnings.extend(document.references.folders(&registry)?);
-            } else if terms.is_restored && matches!(document.name.kind(), DocumentKind::Access | DocumentKind::Robot) {
+            } else if terms.origin.is_backup()
+                && matches!(document.name.kind(), DocumentKind::Access | DocumentKind::Robot)
+            {
                 // A large backup arrives in several parts, so what these documents refer to may be in a later one.
                 if document.name.kind() == DocumentKind::Access {
                     change.warnings.extend(teams.restore_warnings(&document.name, &document.text)?);
@@ -328,7 +329,6 @@ pub(super) async fn plan(
             if document.name.kind() == DocumentKind::Retention && !change.warnings.is_empty() {
                 change.notes.push(WIDER_RETENTION.to_owned());
             }
-            change.warnings.extend(retention_copy::replacement_warning(&registry, &document)?);
             change.warnings.extend(about_secrets(&document.name));
             change.notes.extend(redirect_note_for(document.name.kind(), &document.text, &members));
             if terms.is_dry_run && rewritten.contains(&document.name) {
@@ -349,8 +349,8 @@ pub(super) async fn plan(
             change.warnings.extend(teams.warnings(name, None)?);
             changes.push(change);
         }
-        if !terms.is_restored {
-            let author = ChangeAuthor { name: &actor, owned: owned.as_ref(), has_read };
+        if !terms.origin.is_backup() {
+            let author = ChangeAuthor { name: &actor, owned: owned.as_ref(), has_read: terms.has_read() };
             add_consequences(
                 &AccessReview::of(&registry, &in_force, author, &differing, &gone)?,
                 &differing,
@@ -390,7 +390,7 @@ async fn put_once(
     let applied = node.consensus.applied_index();
     let is_merged =
         documents.iter().any(|it| matches!(it.name.kind(), DocumentKind::Revocations | DocumentKind::Scanner));
-    let merged_at = (is_merged || terms.restored_ms.is_some()).then_some(applied);
+    let merged_at = (is_merged || matches!(terms.origin, Origin::Restore { .. })).then_some(applied);
     let terms = Terms { unchanged_since: terms.unchanged_since.or(merged_at), ..terms };
     let (mut changes, differing) = plan(node, documents, deleted.clone(), terms, None).await?;
     if terms.is_dry_run || (differing.is_empty() && deleted.is_empty()) {
@@ -410,30 +410,6 @@ async fn put_once(
         change.revision = revision;
     }
     Ok(changes)
-}
-
-/// Gives the document `revocations` the text to store: an old backup or an old file must not make tokens valid again. Does blocking I/O.
-fn keep_revocations(
-    registry: &Registry,
-    in_force: &InForce,
-    document: &mut Document,
-    now_ms: u64,
-) -> Result<(), HttpError> {
-    let new = Revocations::parse(&document.text).map_err(refused)?;
-    let Some(old) = in_force.revocations(registry)? else { return Ok(()) };
-    let text = if !registry.has_adopted_accounts()? {
-        new.text_keeping(&old, now_ms).map_err(refused)?
-    } else if new.adds_to(registry)? {
-        // Apply adds it to the rows.
-        None
-    } else {
-        // With the stored text, it counts as unchanged.
-        registry.document_version(&document.name, None)?.and_then(|(_, version)| version.text)
-    };
-    if let Some(text) = text {
-        document.text = text;
-    }
-    Ok(())
 }
 
 /// Refuses a secret in place of the name of its file, unless the history has this text already. Does blocking I/O.

@@ -1,8 +1,7 @@
-//! Changes to accounts that are copies of those at another site. Apply refuses them, but a secret can always be ended (I41).
+//! Changes to documents that are copies of those at another site. Apply refuses them, but a secret can always be ended (I41).
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::secrets::{Fingerprint, SecretIndex as _};
 use flotilla_raft::{DocumentKind, DocumentName, Refusal, Registry, WholeState as _};
 use flotilla_storage::StorageError;
@@ -10,7 +9,7 @@ use flotilla_storage::StorageError;
 use super::{ChangedDocument, DocumentResult};
 use crate::documents::Document;
 use crate::documents::account::{Robot, is_account};
-use crate::documents::source::without_source;
+use crate::documents::retention_copy;
 use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
 
@@ -45,13 +44,14 @@ impl CopyChanges {
         deleted: &mut Vec<DocumentName>,
         handling: CopyHandling,
     ) -> Result<Self, HttpError> {
-        let has_accounts = put.iter().map(|document| &document.name).chain(deleted.iter()).any(is_account_document);
+        let has_accounts =
+            put.iter().map(|document| &document.name).chain(deleted.iter()).any(DocumentName::is_mirrored);
         if !has_accounts {
             return Ok(Self::default());
         }
         let follows = node.second_sites.clone();
         let mut copies = blocking_http(move || follows.copies()).await?;
-        copies.retain(|name, _| is_account_document(name));
+        copies.retain(|name, _| name.is_mirrored());
         let mut changes = BTreeMap::new();
         for document in put.extract_if(.., |document| copies.contains_key(&document.name)) {
             changes.insert(document.name, Some(document.text));
@@ -81,7 +81,7 @@ impl CopyChanges {
     ) -> Result<(), HttpError> {
         let stored = registry.document_at(&name, u64::MAX)?;
         let (revision, current) = stored.map_or((0, None), |(revision, version)| (revision, version.text));
-        let bare = |text: &Option<String>| text.as_deref().map(|text| without_source(text).trim().to_owned());
+        let bare = |text: &Option<String>| text.as_deref().map(retention_copy::bare);
         if bare(&text) == bare(&current) {
             self.results.push(ChangedDocument::new(name, revision, DocumentResult::Unchanged));
             return Ok(());

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 
 use actix_web::HttpRequest;
 use flotilla_raft::second_site::FollowRecord;
-use flotilla_raft::{DocumentKind, DocumentName, WholeState as _};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, WholeState as _};
 
 use super::applying::{Terms, put_on_terms};
 use super::{DocumentChanges, audit_notes, concluded, declared, idle, owned, owners, refused, text_at, warn_of_nodes};
+use crate::documents::account::team_in;
+use crate::documents::merge::Origin;
 use crate::documents::source::{source_in, without_source};
-use crate::documents::{Document, parse_stored};
+use crate::documents::{Document, members, parse_stored};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
 use crate::registry::oci::past;
@@ -41,12 +43,43 @@ pub(crate) async fn existed(node: &Node, name: &DocumentName, revision: u64) -> 
 pub(crate) async fn apply(
     node: &Node,
     request: &HttpRequest,
-    put: Vec<Document>,
+    mut put: Vec<Document>,
     deleted: Vec<DocumentName>,
     terms: Terms,
 ) -> Result<DocumentChanges, HttpError> {
+    for name in &deleted {
+        put.extend(rules_without_robot(node, request, name).await?);
+    }
     audit_notes::sent(request, &put, &deleted);
     change(node, request, put, deleted, terms).await
+}
+
+/// The access document of a robot's team without that robot, or a later robot with its name would have its rights. `None` if
+/// the rules do not name it, or cannot be changed here.
+pub(super) async fn rules_without_robot(
+    node: &Node,
+    request: &HttpRequest,
+    robot: &DocumentName,
+) -> Result<Option<Document>, HttpError> {
+    if robot.kind() != DocumentKind::Robot {
+        return Ok(None);
+    }
+    let stored = text_at(node, robot, u64::MAX).await?;
+    let Some(team) = stored.and_then(|(_, text)| team_in(&text)) else { return Ok(None) };
+    let access = DocumentName::new(DocumentKind::Access, &team)?;
+    let is_foreign = owned(request)?.is_some_and(|teams| teams.get(&team).is_none());
+    let elsewhere = managed_elsewhere(node, &team).await?;
+    if is_foreign || elsewhere.contains_key(&access) || elsewhere.contains_key(robot) {
+        return Ok(None);
+    }
+    let Some((_, before)) = text_at(node, &access, u64::MAX).await? else { return Ok(None) };
+    let who = Actor::Robot(robot.name()).to_string();
+    blocking_http(move || {
+        // A robot must be deletable even if its team's rules are unreadable.
+        let after = members::without(&before, &who).ok().filter(|after| *after != before);
+        Ok::<_, HttpError>(after.and_then(|after| parse_stored(&after).ok()?.pop()))
+    })
+    .await
 }
 
 /// Restores the version of a document that was active at a revision.
@@ -66,7 +99,7 @@ pub(crate) async fn roll_back(
         text = without_source(&text);
     }
     let documents = blocking_http(move || parse_stored(&text).map_err(refused)).await?;
-    change(node, request, documents, Vec::new(), Terms { is_rollback: true, ..terms }).await
+    change(node, request, documents, Vec::new(), Terms { origin: Origin::Rollback, ..terms }).await
 }
 
 async fn change(
@@ -85,13 +118,13 @@ async fn change(
     if terms.is_dry_run {
         return Ok(DocumentChanges::of(changes));
     }
-    if terms.is_restored {
+    if terms.origin.is_backup() {
         declared::forget(node).await;
     }
     if !is_owner {
         warn_of_nodes(node, &mut changes).await;
     }
-    if !terms.is_restored {
+    if !terms.origin.is_backup() {
         idle::warn_of_idle(node, request, &mut changes).await;
     }
     Ok(concluded(node, request, changes).await)

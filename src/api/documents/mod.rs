@@ -9,7 +9,6 @@ mod file_warnings;
 mod idle;
 pub(super) mod owners;
 mod preview;
-mod scanner_keys;
 mod sync;
 pub(crate) mod unconfirmed;
 
@@ -18,13 +17,14 @@ use std::time::Duration;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, WholeState as _};
+use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, Refusal, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
 use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
+use crate::documents::merge::Origin;
 use crate::documents::revocations::shown_text;
 use crate::documents::rights::RightChange;
 use crate::documents::source::is_empty_list;
@@ -253,15 +253,12 @@ async fn put_documents(
     let expected = revision::expected(&request)?;
     let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
     let unchanged_since = unchanged_since(&request)?;
-    let restored_ms = Restore::of(&request)?.and_then(|restore| restore.time_ms);
-    let terms = Terms {
-        expected,
-        unchanged_since,
-        is_restored,
-        restored_ms,
-        revives_secrets: revives(&request),
-        ..Terms::default()
-    };
+    let mut terms = Terms { unchanged_since, revives_secrets: revives(&request), ..Terms::at(expected) };
+    if let Some(made_ms) = Restore::of(&request)?.and_then(|restore| restore.time_ms) {
+        terms.origin = Origin::Restore { made_ms };
+    } else if is_restored {
+        terms.origin = Origin::Backup;
+    }
     let documents = documents_in(&node, &request, payload).await?;
     Ok(respond(&editing::apply(&node, &request, documents, Vec::new(), terms).await?))
 }
@@ -354,7 +351,7 @@ async fn get_document(
     Ok(answer.body(text))
 }
 
-/// Deletes a document. Deleted settings return to their defaults.
+/// Deletes a document. Deleted settings return to their defaults. A team's robot also leaves the rules of its team.
 #[cfg_attr(test, utoipa::path(
     params(
         ("kind" = String, Path),
@@ -375,8 +372,18 @@ async fn delete_document(
 ) -> Result<HttpResponse, HttpError> {
     let document = name(path)?;
     let expected = revision::expected(&request)?;
+    node.consensus.read_barrier().await?;
+    let seen = node.consensus.applied_index();
+    if editing::rules_without_robot(&node, &request, &document).await?.is_some() {
+        let current = text_at(&node, &document, seen).await?.map_or(0, |(revision, _)| revision);
+        if expected.is_some_and(|expected| expected != current) {
+            return Err(Refusal::DocumentChanged { name: document, current }.into());
+        }
+        let changes = editing::apply(&node, &request, Vec::new(), vec![document], Terms::since(seen, false)).await?;
+        return Ok(respond(&changes));
+    }
     if owned(&request)?.is_some() {
-        let terms = Terms { expected, ..Terms::default() };
+        let terms = Terms::at(expected);
         return Ok(
             changed(&node, &request, owners::change(&node, &request, Vec::new(), vec![document], terms).await?).await
         );
@@ -387,14 +394,12 @@ async fn delete_document(
         ));
     }
     if document.kind() == DocumentKind::Revocations {
-        node.consensus.read_barrier().await?;
         let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
         let (revision, _) = stored.ok_or_else(|| unknown(&document))?;
         let mut skipped = ChangedDocument::new(document, revision, DocumentResult::Skipped);
         skipped.warnings.push("revocations are permanent: the users can log in again and make new tokens".to_owned());
         return Ok(changed(&node, &request, vec![skipped]).await);
     }
-    node.consensus.read_barrier().await?;
     let copies =
         CopyChanges::take(&node, &mut Vec::new(), &mut vec![document.clone()], CopyHandling::EndOrRefuse).await?;
     if !copies.results.is_empty() {

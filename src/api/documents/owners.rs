@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::command::OwnerChange;
-use flotilla_raft::second_site::{FollowRecord, is_account_document};
+use flotilla_raft::second_site::FollowRecord;
 use flotilla_raft::secrets::{SecretTerms, affects_secrets};
 use flotilla_raft::{Command, DocumentKind, DocumentName, Refusal, WholeState as _};
 use tokio::sync::Mutex;
@@ -109,7 +109,7 @@ pub(super) async fn change(
     deleted: Vec<DocumentName>,
     terms: Terms,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
-    if terms.is_restored || terms.revives_secrets {
+    if terms.origin.is_backup() || terms.revives_secrets {
         return Err(denied("only administrators can restore a backup or revive tokens"));
     }
     let turn = CHANGING.lock().await;
@@ -159,7 +159,7 @@ async fn attempt(
 
     let copies = CopyChanges::take(node, &mut put, &mut deleted, CopyHandling::EndOrRefuse).await?;
     let (mut changes, differing) = plan(node, put, deleted.clone(), terms, Some(teams)).await?;
-    check_no_account_at_follower(node, &changes).await?;
+    check_nothing_new_at_replica(node, &changes).await?;
     if !terms.is_dry_run && (!differing.is_empty() || !deleted.is_empty()) {
         let space = space_change(node, &differing, &deleted).await.map_err(without_other_documents)?;
         let batch = documents::batch(differing, deleted, None, space);
@@ -179,18 +179,20 @@ async fn attempt(
     Ok(Some(changes))
 }
 
-/// Refuses a new robot or access document at a site that copies its accounts. The other site would not know of them: the
+/// Refuses a new document of a team at a site that copies its accounts. The other site would not know of them: the
 /// rules that it writes for the robot's name would count here, and rules from here would outlast the removal of their owner.
-async fn check_no_account_at_follower(node: &Node, changes: &[ChangedDocument]) -> Result<(), HttpError> {
+async fn check_nothing_new_at_replica(node: &Node, changes: &[ChangedDocument]) -> Result<(), HttpError> {
     let is_new_account =
-        |change: &ChangedDocument| is_account_document(&change.document) && change.result == DocumentResult::Created;
+        |change: &ChangedDocument| change.document.is_mirrored() && change.result == DocumentResult::Created;
     if !changes.iter().any(is_new_account) {
         return Ok(());
     }
     let registry = node.consensus.registry().clone();
     let records = blocking_http(move || Ok::<_, HttpError>(registry.follows()?)).await?;
     if records.iter().any(FollowRecord::receives_accounts) {
-        return Err(denied("this site copies its accounts from another one: create robots and access rules there"));
+        return Err(denied(
+            "this site copies its accounts from another one: create robots, access rules and retention rules there",
+        ));
     }
     Ok(())
 }

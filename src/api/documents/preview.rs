@@ -6,6 +6,7 @@ use flotilla_raft::DocumentName;
 #[cfg(test)]
 use super::DocumentChanges;
 use super::{Terms, documents_or_none, editing, respond, revives};
+use crate::documents::merge::Origin;
 use crate::http::error::HttpError;
 use crate::http::operations::OperationNotes;
 use crate::http::request::query;
@@ -30,7 +31,8 @@ pub(super) async fn preview_documents(
     OperationNotes::of(&request).set_dry_run(true);
     let deleted = query(&request, "delete").map(|name| name.parse::<DocumentName>()).transpose()?;
     let is_edit = query(&request, "edit").is_some_and(|value| value == "true");
-    let terms = Terms { is_dry_run: true, is_edit, revives_secrets: revives(&request), ..Terms::default() };
+    let origin = if is_edit { Origin::Edit } else { Origin::Person };
+    let terms = Terms { is_dry_run: true, origin, revives_secrets: revives(&request), ..Terms::default() };
     let documents = documents_or_none(&node, &request, payload, true).await?;
     Ok(respond(&editing::apply(&node, &request, documents, Vec::from_iter(deleted), terms).await?))
 }

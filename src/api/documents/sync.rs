@@ -9,6 +9,7 @@ use flotilla_raft::{DocumentKind, DocumentName, Refusal, WholeState as _};
 use super::DocumentChanges;
 use super::applying::{Terms, put_on_terms};
 use super::{ChangedDocument, FLOTILLA_PRUNE_CHECK, audit_notes, changed, documents_or_none, refused, unchanged_since};
+use crate::documents::merge::Origin;
 use crate::documents::pipelines::{Pipeline, PipelineRun};
 use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning};
 use crate::documents::{Document, former_sources};
@@ -131,7 +132,7 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
     let terms = Terms {
         unchanged_since: Some(since.unwrap_or(applied).min(applied)),
         is_dry_run,
-        is_sync: true,
+        origin: Origin::Git,
         ..Terms::default()
     };
     let mut changes = put_on_terms(node, put, deleted, terms).await?;

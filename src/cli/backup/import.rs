@@ -117,11 +117,14 @@ impl Import {
             // An earlier attempt may have stored manifests without all their parts.
             registry.suspect.extend(registry.manifests.get_mut().drain());
         }
-        let is_reviewed = self.skip_deleted || (self.restore && !continues);
+        let is_reviewed = self.skip_deleted || (self.restore && !continues && !self.unless_in_use);
         if is_reviewed {
             self.review(&mut plan, &registry, is_own_history).await?;
         }
         let changed = if let Some(run) = self.begin_restore(&mut plan, last.as_ref()).await? {
+            if !is_reviewed && last.as_ref().is_none_or(|last| last.backup.is_none()) {
+                self.name_replaced(&plan).await?;
+            }
             self.restore(plan, &registry, run).await?
         } else {
             if !is_reviewed {

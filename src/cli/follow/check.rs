@@ -6,8 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use flotilla_raft::names::SCANS;
-use flotilla_raft::second_site::is_account_document;
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::{DocumentKind, DocumentName, Sharing};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -172,24 +171,27 @@ async fn uncopied_signatures(here: &Node) -> anyhow::Result<Vec<String>> {
 async fn scanner_obstacles(here: &Node, there: &Node, leads: bool) -> anyhow::Result<Vec<String>> {
     let (own, _) = scanner::registered(here).await?;
     let (other, _) = scanner::registered(there).await?;
-    let (leader, follower) = if leads { (&own, &other) } else { (&other, &own) };
+    let (primary, replica) = if leads { (&own, &other) } else { (&other, &own) };
     let mut found = Vec::new();
-    if leader.current.is_some_and(|key| follower.has_retired(key)) {
+    if primary.current().is_some_and(|key| replica.has_retired(key)) {
         found.push(
-            "the leading site accepts a scanner key that the follower has retired: run `flotilla scanner retire-key` \
-             at the leading site, and give both the same new key"
+            "the primary accepts a scanner key that the replica has retired: run `flotilla scanner retire-key` at the \
+             primary, and give it a new key"
                 .to_owned(),
         );
-    } else if own.current != other.current {
+    } else if primary.signers.keys().any(|key| !replica.signers.contains_key(key)) {
         found.push(
-            "the scanners of both sites need the same Secret or key file: copy that of the leading site. If the \
-             follower has a key of its own, run `flotilla scanner retire-key` there"
+            "the replica does not trust all of the primary's scanner keys: set `accounts: true`, or give it the same \
+             Secret or key file, and copy `former_keys` with `flotilla edit scanner`"
                 .to_owned(),
         );
-    } else if leader.signers.keys().any(|key| !follower.signers.contains_key(key)) {
-        found.push("the follower lacks former keys of the scanner: copy them with `flotilla edit scanner`".to_owned());
+    } else if primary.login.is_some() != replica.login.is_some() {
+        found.push(
+            "only one site has a scanner: give the other a key, in its Secret or with `flotilla scanner init`"
+                .to_owned(),
+        );
     }
-    if !leader.signers.is_empty() && !follows_of(here).await?.iter().any(|follow| follow.scope.covers(SCANS)) {
+    if !primary.signers.is_empty() && !follows_of(here).await?.iter().any(|follow| follow.scope.covers(SCANS)) {
         found.push(format!("the scanner's results are not copied: follow the repository {SCANS} as well"));
     }
     Ok(found)
@@ -253,9 +255,10 @@ async fn follows_of(node: &Node) -> anyhow::Result<Vec<Follow>> {
 
 /// Everything that a follower does not copy. Comments and the spelling of a document do not count.
 async fn setup(node: &Node, follow: &Follow) -> anyhow::Result<Setup> {
-    let is_compared = |name: &DocumentName| match name.kind() {
-        DocumentKind::Follow | DocumentKind::Block | DocumentKind::Revocations | DocumentKind::Scanner => false,
-        _ => !(follow.copies_accounts && is_account_document(name)),
+    let is_compared = |name: &DocumentName| match name.sharing() {
+        Sharing::Local => name.kind() != DocumentKind::Follow,
+        Sharing::Mirrored => !follow.copies_accounts,
+        Sharing::GrowOnly => false,
     };
     let mut setup = Setup::new();
     for (name, text) in documents(node, is_compared).await? {

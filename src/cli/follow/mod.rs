@@ -202,6 +202,9 @@ impl TakeOver {
                 "The other site answered a moment ago. If it still works, `flotilla follow hand-over` there loses nothing.",
             );
         }
+        if before.state != FollowState::Leading {
+            say("Once the sites reach each other, the other one stops taking pushes for these repositories.");
+        }
         if !self.consent.yes && before.state != FollowState::Leading {
             say_answer(&before, false, what_is_here)?;
             confirm::require("Stop following, and take pushes here?", "Nothing was changed").await?;

@@ -5,13 +5,12 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
-use flotilla_raft::{Actor, DocumentKind};
+use anyhow::Context as _;
+use flotilla_raft::DocumentKind;
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder};
 
 use crate::api::documents::DocumentVersions;
-use crate::api::follows::FollowList;
 use crate::cli::api::Node;
 use crate::cli::documents::text_at;
 use crate::cli::output::say;
@@ -41,7 +40,8 @@ pub(in crate::cli) struct InitScanner {
     node: Node,
 }
 
-/// Revoke the scanner's key, so that it can get a new one. The scans that it has signed still count
+/// Retire the scanner's key, so that it can get a new one. The scans that it has signed still count. Sites that share their
+/// accounts and this key both lose it
 ///
 /// Example: `flotilla scanner retire-key`
 #[derive(Debug, clap::Args)]
@@ -66,34 +66,15 @@ impl InitScanner {
 impl RetireKey {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let (mut known, revision) = registered(&self.node).await?;
-        // A note about another site's keys is also written by a `follow` document, but makes no key.
-        let has_note = known.is_current_ended_elsewhere() || known.trusts_key_revoked_elsewhere();
-        if known.current.is_some() && !has_note {
-            check_not_copied(&self.node).await?;
-        }
-        if known.current.is_some() || known.document.awaits_key {
-            known.document.retire_key();
-            store(&self.node, known.document.text()?, revision).await?;
+        if known.login.is_some() || known.awaits_key {
+            known.retire_key();
+            store(&self.node, known.text(known.level())?, revision).await?;
         }
         say(
             "The scanner has no key now. For a new one, delete its Secret, or delete its file and run `flotilla scanner init`.",
         );
         Ok(())
     }
-}
-
-/// Refuses to retire a key that the primary site has just made. After a switch, neither site would have one.
-async fn check_not_copied(node: &Node) -> anyhow::Result<()> {
-    let (DocumentVersions { versions, .. }, _) = node.get("/api/v1/documents").await?;
-    let version = versions.iter().find(|version| version.document.kind() == DocumentKind::Scanner);
-    let Some(Actor::Follower(name)) = version.map(|version| Actor::parse(&version.actor)) else { return Ok(()) };
-    let (FollowList { follows, .. }, _) = node.get("/api/v1/follows").await?;
-    ensure!(
-        follows.iter().all(|follow| follow.name != name || follow.takes_pushes),
-        "follow/{name} copies the scanner's keys: retire the key at the primary site, and bring its new Secret or file here. \
-         If that site is unreachable or has another key, remove `key` and `login` with `flotilla edit scanner`"
-    );
-    Ok(())
 }
 
 fn read_or_create(file: &Path, known: &ScannerKeys) -> anyhow::Result<ScannerKey> {

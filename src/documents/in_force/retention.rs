@@ -25,6 +25,19 @@ impl InForce {
         Ok(Versioned { content: self.retention_with(registry, &[], &[])?.into(), revision, since_ms })
     }
 
+    /// The teams for which retention waits until an administrator confirms their copied rules.
+    pub(crate) fn paused_retention(&self, registry: &Registry) -> Result<Vec<String>, StorageError> {
+        if !self.0.retention.readable(registry)?.iter().any(|rules| rules.content.is_copy()) {
+            return Ok(Vec::new());
+        }
+        match self.retention_with(registry, &[], &[]) {
+            Ok(rules) => Ok(rules.paused),
+            // Nothing is deleted then, and that is a problem of its own.
+            Err(DocumentError::Unreadable(_)) => Ok(Vec::new()),
+            Err(DocumentError::Storage(error)) => Err(error),
+        }
+    }
+
     /// The paths of each named retention document, with the time at which it was last applied or deleted, in
     /// milliseconds since the Unix epoch.
     pub(crate) fn retention_changes(&self, registry: &Registry) -> Result<Vec<(Paths, u64)>, StorageError> {

@@ -69,25 +69,20 @@ impl TagRule {
 }
 
 /// What some rules keep together.
-pub(crate) struct Kept<'a> {
+pub(crate) struct RetentionPolicy<'a> {
     /// At least one.
     pub(crate) rules: Vec<&'a TagRule>,
-    /// How many of the rules, from the first, can select a tag for deletion. The others only keep tags.
-    deleting_count: usize,
     /// Tags that were imported after this time, in milliseconds since the Unix epoch, stay and displace no other.
     pub(crate) imports_until_ms: Option<u64>,
 }
 
-impl<'a> Kept<'a> {
+impl<'a> RetentionPolicy<'a> {
     pub(super) fn by(rules: Vec<&'a TagRule>, imports_until_ms: Option<u64>) -> Option<Self> {
-        if rules.is_empty() { None } else { Some(Self { deleting_count: rules.len(), rules, imports_until_ms }) }
+        if rules.is_empty() { None } else { Some(Self { rules, imports_until_ms }) }
     }
 
     /// The rules that decide about a tag; `None` if there are none, so that it stays.
     pub(crate) fn for_tag(&self, tag: &Tag) -> Option<Self> {
-        if !self.rules.iter().take(self.deleting_count).any(|rule| rule.selects(tag)) {
-            return None;
-        }
         Self::by(self.rules.iter().copied().filter(|rule| rule.selects(tag)).collect(), self.imports_until_ms)
     }
 
@@ -97,7 +92,7 @@ impl<'a> Kept<'a> {
     }
 
     /// Whether a rule keeps a tag because of its name or its age, which is the time since it last moved.
-    pub(crate) fn includes(&self, tag: &Tag, age: Duration) -> bool {
+    pub(crate) fn keeps(&self, tag: &Tag, age: Duration) -> bool {
         self.rules.iter().any(|rule| {
             rule.keep_for.is_some_and(|keep_for| age < keep_for)
                 || rule.tags.iter().any(|pattern| pattern.is_match(tag.as_str()))

@@ -11,24 +11,34 @@ fn rules(text: &str) -> Result<RetentionRules, String> {
 }
 
 #[test]
-fn a_copy_keeps_tags_and_history_everywhere_but_only_deletes_where_it_was_followed() {
-    let default = "{kind: retention, delegations: [{name: pay, path: pay}], rules: [\
-                   {repositories: 'pay/new', tags: 'v*', keep_newest: 1}, \
-                   {repositories: 'pay/app', keep_newest: 1, history: 1h}], \
-                   scans: [{repositories: 'pay/new', keep_newest: 1}]}";
-    let team = "{kind: retention, name: pay, rules: [{repositories: 'pay/**', keep_tags: ['v1'], history: 2h}], \
-                scans: [{repositories: 'pay/**', keep_newest: 5}]}";
-    let copy = crate::documents::retention_copy::marked(team, &FollowScope(vec!["pay/app".to_owned()]));
-    let [default, copy] = [default, &copy].map(|text| RetentionRules::parse(text).unwrap());
-    let merged = RetentionRules::merged(&[&default, &copy], &Teams::default());
+fn retention_pauses_for_a_team_whose_copy_reaches_further_or_has_replaced_other_rules() {
+    use flotilla_raft::second_site::FollowScope;
 
-    let tag = |tag: &str| tag.parse::<Tag>().unwrap();
-    let unfollowed = merged.kept(&"pay/new".parse().unwrap()).unwrap();
-    assert!(unfollowed.for_tag(&tag("v1")).unwrap().includes(&tag("v1"), DAY));
-    assert!(unfollowed.for_tag(&tag("main")).is_none());
-    assert!(merged.space.retained.ends_with(&[Retained::new("pay/app", &[], None), Retained::full_history("pay/**")]));
-    let scans = ["pay/app", "pay/new", "pay/other"].map(|name| merged.kept_scans(&name.parse().unwrap()));
-    assert_eq!(scans, [Some(5), Some(5), None]);
+    use crate::documents::retention_copy::{confirmed, copy};
+
+    let default = "{kind: retention, delegations: [{name: pay, path: pay}], \
+                   rules: [{repositories: '**', keep_newest: 1, history: 1h}]}";
+    let team = "{kind: retention, name: pay, rules: [{repositories: 'pay/**', keep_newest: 5}]}";
+    let other = &team.replace('5', "9");
+    let is_paused = |text: &str| {
+        let [default, copy] = [default, text].map(|text| RetentionRules::parse(text).unwrap());
+        let merged = RetentionRules::merged(&[&default, &copy], &Teams::default()).except(Paths::default(), 0);
+        let is_paused = merged.paused == ["pay"];
+        assert_eq!(merged.looks_at("pay/app"), !is_paused);
+        assert_eq!(merged.space.retained.contains(&Retained::full_history("pay/**")), is_paused);
+        assert!(merged.looks_at("shop/app"));
+        is_paused
+    };
+    let [all, one] = ["pay/**", "pay/app"].map(|pattern| FollowScope(vec![pattern.to_owned()]));
+
+    assert!(!is_paused(&copy(team, None, false, &all)));
+    assert!(is_paused(&copy(team, None, false, &one)));
+    assert!(!is_paused(&copy(team, Some(team), false, &one)), "these rules were in force here");
+    assert!(!is_paused(&copy(team, Some(other), true, &one)), "the primary has replaced that version");
+    let replacing = copy(team, Some(other), false, &all);
+    assert!(is_paused(&replacing));
+    assert!(is_paused(&copy(other, Some(&replacing), true, &all)), "the primary cannot end the pause");
+    assert!(!is_paused(&copy(other, Some(&confirmed(&replacing)), true, &one)));
 }
 
 #[test]
@@ -45,9 +55,9 @@ fn whatever_any_rule_keeps_stays() {
     let other = name("ci/other");
     let web = rules.kept(&web).expect("covered");
     assert!(web.reason().starts_with("not among the newest 20 tags"));
-    assert!(web.includes(&tag("v1"), DAY * 90) && web.includes(&tag("main"), DAY * 29));
-    assert!(!web.includes(&tag("main"), DAY * 30));
-    assert!(!rules.kept(&other).expect("covered").includes(&tag("main"), DAY));
+    assert!(web.keeps(&tag("v1"), DAY * 90) && web.keeps(&tag("main"), DAY * 29));
+    assert!(!web.keeps(&tag("main"), DAY * 30));
+    assert!(!rules.kept(&other).expect("covered").keeps(&tag("main"), DAY));
 }
 
 #[test]
@@ -75,7 +85,7 @@ fn a_stored_rule_keeps_what_its_impossible_patterns_were_meant_for() {
         let rules = rules(&format!("- {{repositories: '**', keep_newest: 1, keep_tags: [{patterns}]}}"));
         let rules = rules.expect("still valid");
         let name = "a".parse().expect("a name");
-        rules.kept(&name).expect("covered").includes(&tag.parse().expect("a tag"), DAY)
+        rules.kept(&name).expect("covered").keeps(&tag.parse().expect("a tag"), DAY)
     };
     for tag in ["v1", "v2", "latest"] {
         assert!(keeps("'v*, latest'", tag), "{tag}");

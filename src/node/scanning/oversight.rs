@@ -17,7 +17,8 @@ use crate::documents;
 use crate::documents::in_force::Versioned;
 use crate::documents::policy::{Mode, Policy};
 use crate::documents::scan_limit::FLAWS;
-use crate::documents::scanner::{ScanSettings, ScannerKeys};
+use crate::documents::scan_settings::ScanSettings;
+use crate::documents::scanner::ScannerKeys;
 use crate::node::Node;
 use crate::process::blocking::blocking;
 use crate::process::problems::{Problem, ProblemKind};
@@ -101,7 +102,7 @@ impl Oversight {
         let (keys, policies, settings) = read.await??;
         let enforced = policies.iter().find(|policy| policy.mode == Mode::Enforce);
         let is_time = self.asked_at.is_none_or(|at| at.elapsed() >= ASK_EVERY);
-        if is_time || keys.content.current.is_none() {
+        if is_time || keys.content.login.is_none() {
             self.key_trouble = provide_key(node, &keys).await.err().map(|error| format!("{error:#}"));
         }
         if is_time {
@@ -119,19 +120,22 @@ impl Oversight {
         let now_ms = node.consensus.now_ms();
         if let Some(trouble) = &self.key_trouble {
             problems.push(stopped(trouble, "docs/reference/signatures-and-scans.md explains the scanner's key"));
-        } else if keys.content.current.is_some() {
+        } else if keys.content.login.is_some() {
             let expected_for = leads_for.min(Duration::from_millis(now_ms.abs_diff(keys.since_ms)));
             problems.extend(scanner_problem(self.hear(node).await.as_ref(), expected_for, &settings, now_ms));
-        } else if keys.content.document.awaits_key {
+        } else if keys.content.awaits_key {
             let remedy = "Give it the other site's new key, or make one, with `flotilla scanner init`. To do without \
                           a scanner, run `flotilla scanner retire-key`";
-            problems.push(stopped("the scanner cannot log in, because the other site has retired its key", remedy));
+            problems.push(stopped(
+                "the scanner cannot log in, because its key was retired at another site, or in a backup",
+                remedy,
+            ));
         } else if let Some(policy) = policies.iter().find(|policy| policy.requires_scans()) {
             let remedy = "Set the chart's value scanner.enabled, or run `flotilla scanner init`";
             problems.push(stopped(&format!("policy/{} requires scans, but there is no scanner", policy.name), remedy));
         }
 
-        let expects_scanner = keys.content.current.is_some() || keys.content.document.awaits_key;
+        let expects_scanner = keys.content.login.is_some() || keys.content.awaits_key;
         if expects_scanner || policies.iter().any(Policy::requires_scans) {
             self.count(node).await;
         } else {

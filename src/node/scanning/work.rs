@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::notes::NodeNotes;
 use crate::documents::images::ImageRules;
-use crate::documents::scanner::ScanSettings;
+use crate::documents::scan_settings::ScanSettings;
 use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
 use crate::registry::view::{View, VisibleChanges};
@@ -52,7 +52,7 @@ pub(super) fn database_flaw(settings: &ScanSettings, database_ms: u64, now_ms: u
 pub(crate) async fn current_key(node: &Node) -> Result<Option<Digest>, HttpError> {
     let registry = node.consensus.registry().clone();
     let documents = node.documents.clone();
-    Ok(blocking_http(move || documents.scanner(&registry)).await?.content.current)
+    Ok(blocking_http(move || documents.scanner(&registry)).await?.content.current())
 }
 
 /// A request of the scanner.

@@ -138,7 +138,7 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
     let facts = html! {
         p { (summary) }
         (change.details(&documents.team.name))
-        @if change.rules.is_some() { (rights_table(&changes)) }
+        @if changes.changes.iter().any(|change| change.document.kind() == DocumentKind::Access) { (rights_table(&changes)) }
     };
     Ok(ActionPlan { warnings: warnings_about(&changes, ""), ..ActionPlan::new(facts, undo) })
 }
@@ -223,17 +223,10 @@ impl RobotChange {
         })
     }
 
-    /// The robot leaves the team's rules as well, or a later robot with its name would have its rights.
     async fn deletion(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
         let (name, robot) = existing(step, documents).await?;
-        let mut rules = None;
-        if documents.check_changeable(&documents.access).is_ok() {
-            let change = RulesChange::removing(documents, Actor::Robot(name.name()).to_string()).await?;
-            rules = (change.before != change.after).then_some(change);
-        }
-
         let earlier_tokens = working_tokens(step, &robot).await?;
-        Ok(Self { name, robot: None, token: None, earlier_tokens, kept_tokens: 0, rules, has_other_rules: false })
+        Ok(Self { name, robot: None, token: None, earlier_tokens, kept_tokens: 0, rules: None, has_other_rules: false })
     }
 
     async fn apply(&self, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<DocumentChanges, HttpError> {

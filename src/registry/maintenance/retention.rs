@@ -20,7 +20,7 @@ use super::newest::{NewestTags, TagPosition};
 use super::notice::NOTICE;
 use super::{CollectError, Maintenance};
 use crate::documents::in_force::Versioned;
-use crate::documents::retention::{Kept, RetentionRules};
+use crate::documents::retention::{RetentionPolicy, RetentionRules};
 use crate::documents::teams::Paths;
 use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
@@ -314,7 +314,7 @@ impl Maintenance {
     pub(super) fn each_repository(
         &self,
         rules: &RetentionRules,
-        mut each: impl FnMut(&RepositoryName, Option<&Kept<'_>>) -> Result<(), StorageError>,
+        mut each: impl FnMut(&RepositoryName, Option<&RetentionPolicy<'_>>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let registry = self.consensus.registry();
         for repository in registry.walk_repositories() {
@@ -336,7 +336,7 @@ impl Maintenance {
     pub(super) fn each_expired(
         &self,
         repository: &RepositoryName,
-        kept: Option<&Kept<'_>>,
+        kept: Option<&RetentionPolicy<'_>>,
         in_use: &InUse,
         planned: &BTreeMap<Tag, Option<TagRecord>>,
         mut each: impl FnMut(ExpiredTag) -> Result<(), StorageError>,
@@ -390,7 +390,12 @@ impl Maintenance {
     }
 
     /// Whether a tag is kept for any reason other than its place among the newest tags.
-    fn is_kept(&self, tag: &ExpiredTag, kept: Option<&Kept<'_>>, in_use: &InUse) -> Result<bool, StorageError> {
+    fn is_kept(
+        &self,
+        tag: &ExpiredTag,
+        kept: Option<&RetentionPolicy<'_>>,
+        in_use: &InUse,
+    ) -> Result<bool, StorageError> {
         let arrived_ms = self.arrived_ms(tag)?;
         let ExpiredTag { repository, tag, digest, .. } = tag;
         let runs = in_use.has_tag(repository, tag) || in_use.has_digest(repository, digest);
@@ -400,7 +405,7 @@ impl Maintenance {
         }
         let Some(kept) = kept else { return Ok(false) };
         let age = Duration::from_millis(self.consensus.agreed_now_ms().saturating_sub(arrived_ms));
-        Ok(kept.includes(tag, age) || self.was_pulled(repository, kept, digest, arrived_ms)?)
+        Ok(kept.keeps(tag, age) || self.was_pulled(repository, kept, digest, arrived_ms)?)
     }
 
     /// Whether a rule keeps a manifest because it, or one of the manifests below it, was pulled recently. Putting or
@@ -408,7 +413,7 @@ impl Maintenance {
     fn was_pulled(
         &self,
         repository: &RepositoryName,
-        kept: &Kept<'_>,
+        kept: &RetentionPolicy<'_>,
         digest: &Digest,
         used_ms: u64,
     ) -> Result<bool, StorageError> {
@@ -454,7 +459,7 @@ impl Maintenance {
         &self,
         repository: &RepositoryName,
         rules: &Rules,
-        kept: Option<&Kept<'_>>,
+        kept: Option<&RetentionPolicy<'_>>,
         in_use: &InUse,
     ) -> Result<Vec<Untagged>, StorageError> {
         let registry = self.consensus.registry();

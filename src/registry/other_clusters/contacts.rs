@@ -40,23 +40,8 @@ pub(crate) struct SourceContact {
     pub(crate) unreadable: Vec<DocumentName>,
     /// The robots of the source's teams that are not copied, each with the reason.
     pub(crate) refused_robots: Vec<(DocumentName, String)>,
-    /// The retention documents of which this site has a different version of its own.
-    pub(crate) diverged: Vec<DocumentName>,
-    pub(crate) scanner_keys: KeyDifferences,
     /// Whether each site copies the accounts of the other, so that neither can change them.
     pub(crate) is_account_circle: bool,
-}
-
-/// What is wrong with the keys of the other site's scanner.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct KeyDifferences {
-    /// Whether the scans that are copied have a key that is unknown here.
-    pub(crate) is_unknown_here: bool,
-    /// Whether the other site accepts a key that is retired or revoked here.
-    pub(crate) is_ended_only_here: bool,
-    /// Whether the other site trusts the scans of a former key that is revoked here.
-    pub(crate) is_revoked_only_here: bool,
 }
 
 /// The last request of a follower.

@@ -24,7 +24,7 @@ pub(super) enum DocumentRemedy {
 /// The secrets in a version of a document.
 pub(super) fn secrets(name: &DocumentName, text: Option<&str>) -> Vec<AccountSecret> {
     let found = text.and_then(|text| match name.kind() {
-        DocumentKind::Scanner => Some(vec![account_secret(SCANNER, &ScannerKeys::parse(text).ok()?.login?)]),
+        DocumentKind::Scanner => Some(vec![account_secret(SCANNER, &ScannerKeys::parse(text).ok()?.login?.hash)]),
         _ => secrets_in(name, text),
     });
     found.unwrap_or_default()

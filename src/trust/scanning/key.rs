@@ -29,7 +29,7 @@ impl ScannerKey {
     /// # Errors
     /// The registry has a key. That is never replaced without an administrator.
     pub(crate) fn generate(known: &ScannerKeys) -> anyhow::Result<String> {
-        ensure!(known.current.is_none(), "it is missing, but the registry has a scanner: {KEY_REMEDY}");
+        ensure!(known.login.is_none(), "it is missing, but the registry has a scanner: {KEY_REMEDY}");
         Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem())
     }
 
@@ -57,17 +57,12 @@ impl ScannerKey {
             !known.has_retired(self.fingerprint),
             "its key has been retired: delete it, or replace it with the new one"
         );
-        let is_allowed = known.current.is_none_or(|current| current == self.fingerprint);
+        let is_allowed = known.current().is_none_or(|current| current == self.fingerprint);
         ensure!(is_allowed, "the registry's scanner has another key: {KEY_REMEDY}");
         let (_, hash) = self.token();
-        if known.document.login.as_ref() == Some(&hash) {
-            return Ok(None);
-        }
-        let mut document = known.document.clone();
-        document.key = Some(self.pair.public_key_pem());
-        document.login = Some(hash);
-        document.awaits_key = false;
-        Ok(Some(document.text()?))
+        let mut keys = known.clone();
+        keys.set_login(&self.pair.public_key_pem(), hash)?;
+        Ok(if keys.login == known.login { None } else { Some(keys.text(keys.level())?) })
     }
 
     /// Signs the summary of a manifest.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::findings::DatedFinding;
 use crate::documents::scan_limit::{END_OF_LIFE, NO_PACKAGES, SCAN_FAILED, UNKNOWN_DISTRIBUTION};
-use crate::documents::scanner::ScanSettings;
+use crate::documents::scan_settings::ScanSettings;
 use crate::values::timestamp::rfc3339;
 
 /// The type of the statement with a summary.

@@ -47,6 +47,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("gc run", "POST /api/v1/gc/run"),
     ("retention plan", "GET /api/v1/retention/plan"),
     ("retention plan -f", "POST /api/v1/retention/preview"),
+    ("retention confirm", "POST /api/v1/retention/confirm/{team}"),
     ("retention run", "POST /api/v1/retention/run"),
     ("repository restore", "POST /api/v1/deleted-repositories/{repository}/restore"),
     ("undo, repository delete --erase", "POST /api/v1/undo"),

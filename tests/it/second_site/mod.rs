@@ -3,6 +3,8 @@
 
 mod bad_days;
 mod mistakes;
+mod notices;
+mod retention;
 mod scanner_keys;
 mod teams;
 

@@ -8,14 +8,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::bad_days::pair;
-use super::scanner_keys::pair_with_scanner_key;
 use super::{catch_up, follow, on_sites, status_when};
 use crate::fixture::{SOON, add, command, on_cluster_with, push_small, succeeds, tags_of, want};
 use crate::stand_in::{Proxy, status};
 
 const ROLES: &str = "/api/v1/follow-roles";
 
-const TEAMS: &str =
+pub(super) const TEAMS: &str =
     "{kind: access, delegations: [{name: pay, path: pay, owners: ['user:lead']}, {name: web, path: web}]}";
 
 /// A robot with one token, whose hash repeats a digit.
@@ -24,7 +23,7 @@ fn robot(name: &str, team: Option<&str>, digit: &str) -> String {
     format!("{{kind: robot, name: {name}, {team}tokens: [{{sha256: '{}'}}]}}", digit.repeat(64))
 }
 
-fn retention(team: &str, count: u8) -> String {
+pub(super) fn retention(team: &str, count: u8) -> String {
     format!("{{kind: retention, name: {team}, rules: [{{repositories: '{team}/**', keep_newest: {count}}}]}}")
 }
 
@@ -110,84 +109,6 @@ fn the_robots_of_teams_leave_the_followers_own_robots_and_rules_alone() -> Resul
         ensure!(!command(b, &["status"]).await?.1.contains("keep no tags"));
         there.apply("{kind: access, rules: []}").await?;
         status_says(b, "keep no tags").await
-    })
-}
-
-#[test]
-fn a_teams_retention_is_copied_for_the_followed_repositories_unless_the_site_has_its_own() -> Result<()> {
-    on_sites(async |a, b| {
-        let there = a.client();
-        let here = b.client();
-        for tag in ["v1", "v2"] {
-            push_small(a, "pay/prod/app", tag).await?;
-            push_small(b, "pay/local", tag).await?;
-        }
-        for document in [TEAMS.to_owned(), retention("pay", 1), retention("web", 1)] {
-            there.apply(&document).await?;
-        }
-        follow(b, a, "repositories: [pay/prod/**, web/**]\naccounts: true").await?;
-        catch_up(b, &there).await?;
-        document_when(&here, "retention/web", 200).await?;
-
-        here.apply(&retention("web", 7)).await?;
-        there.apply(&retention("web", 2)).await?;
-        there.delete("/api/v1/documents/retention/pay").await?.expect(&[200])?;
-        document_when(&here, "retention/pay", 404).await?;
-        there.apply(&retention("pay", 1)).await?;
-        document_when(&here, "retention/pay", 200).await?;
-        ensure!(document_when(&here, "retention/web", 200).await?.trim() == retention("web", 7));
-        status_says(b, "retention/web differs").await?;
-
-        succeeds(b, &["retention", "run"]).await?;
-        ensure!(tags_of(&here, "pay/prod/app").await? == ["v1", "v2"]);
-        succeeds(b, &["follow", "take-over", "--yes"]).await?;
-        succeeds(b, &["retention", "run"]).await?;
-        ensure!(tags_of(&here, "pay/prod/app").await? == ["v2"]);
-        ensure!(tags_of(&here, "pay/local").await? == ["v1", "v2"]);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_former_primary_takes_over_what_became_of_its_retention_documents_and_of_the_scanners_key() -> Result<()> {
-    on_sites(async |a, b| {
-        for document in [TEAMS.to_owned(), retention("pay", 1), retention("web", 1)] {
-            a.client().apply(&document).await?;
-        }
-        pair_with_scanner_key(a, b, "accounts: true").await?;
-        document_when(&b.client(), "retention/web", 200).await?;
-        succeeds(a, &["follow", "hand-over"]).await?;
-
-        b.client().apply(&retention("web", 7)).await?;
-        b.client().delete("/api/v1/documents/retention/pay").await?.expect(&[200])?;
-        succeeds(b, &["scanner", "retire-key"]).await?;
-        succeeds(b, &["scanner", "init", "--key-file", &a.folder().join("new").to_string_lossy()]).await?;
-        let keys = document_when(&b.client(), "scanner/default", 200).await?;
-        document_when(&a.client(), "retention/pay", 404).await?;
-        until_ok(SOON, "both changes are copied", async || {
-            ensure!(document_when(&a.client(), "retention/web", 200).await?.starts_with(&retention("web", 7)));
-            ensure!(document_when(&a.client(), "scanner/default", 200).await? == keys);
-            Ok(())
-        })
-        .await?;
-        let (_, said) = command(a, &["scanner", "retire-key"]).await?;
-        ensure!(said.contains("retire the key at the primary site"), "{said}");
-        Ok(())
-    })
-}
-
-#[test]
-fn a_replica_warns_of_a_retention_document_and_a_retired_key_that_only_it_has() -> Result<()> {
-    on_sites(async |a, b| {
-        a.client().apply(TEAMS).await?;
-        pair_with_scanner_key(a, b, "accounts: true").await?;
-        b.client().apply(&retention("pay", 1)).await?;
-        status_says(b, "retention/pay differs").await?;
-        b.client().apply("kind: scanner").await?;
-        status_says(b, "still accepts a scanner key").await?;
-        ensure!(command(b, &["follow", "check"]).await?.1.contains("that the follower has retired"));
-        ensure!(document_when(&a.client(), "scanner/default", 200).await?.contains("login:"));
-        Ok(())
     })
 }
 

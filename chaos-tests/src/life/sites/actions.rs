@@ -181,6 +181,11 @@ impl Pair {
             SiteAction::RestoreDisk => self.restore_disk(name).await?,
             SiteAction::Restart => self[name].restart(|_| Ok(())).await?,
             SiteAction::NewToken | SiteAction::DeleteRobot => self.change_robot(action, name).await?,
+            SiteAction::TeamRule => self.change_team_rule(name).await?,
+            SiteAction::RotateKey => {
+                let document = self[name].rotate_scanner_key(self.folder.path()).await?;
+                self.scanner_keys.push(document);
+            }
             SiteAction::Quota => drop(toggle(&self[name], "retention/default", QUOTA).await?),
             SiteAction::Fill => {
                 self[name].is_full = true;

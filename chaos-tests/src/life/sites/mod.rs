@@ -4,6 +4,7 @@
 //! `rules` check what must hold at any time, and `settle` what must hold once the faults have ended.
 
 mod actions;
+mod documents;
 mod link;
 mod pair;
 mod restore_step;

@@ -15,6 +15,7 @@ use crate::wait::until_ok;
 
 const ACCESS: &str = "
 kind: access
+delegations: [{name: ops, path: ops, owners: ['robot:operator']}]
 rules:
   - {who: ['robot:operator'], may: admin}
   - {who: ['robot:sites'], may: follow, repositories: ['**']}
@@ -34,6 +35,8 @@ pub(super) struct Pair {
     pub(super) damaged: BTreeSet<String>,
     /// All tokens that the robot `ci` has ever had.
     pub(super) tokens: Vec<String>,
+    /// The scanner's document after each new key.
+    pub(super) scanner_keys: Vec<String>,
 }
 
 impl Index<SiteName> for Pair {
@@ -65,8 +68,15 @@ impl Pair {
         for site in &mut sites {
             site.client = site.client.logged_in("operator", &administrator);
         }
-        let mut pair =
-            Self { sites, folder, layers: BTreeMap::new(), deleted: BTreeSet::new(), damaged: BTreeSet::new(), tokens };
+        let mut pair = Self {
+            sites,
+            folder,
+            layers: BTreeMap::new(),
+            deleted: BTreeSet::new(),
+            damaged: BTreeSet::new(),
+            tokens,
+            scanner_keys: Vec::new(),
+        };
         let connected = pair.connect().await;
         pair.sites.iter().fold(connected, |result, site| site.cluster.judged(result))?;
         Ok(pair)
@@ -74,6 +84,7 @@ impl Pair {
 
     async fn connect(&mut self) -> Result<()> {
         self.apply(SiteName::A, ACCESS).await?;
+        self.change_team_rule(SiteName::A).await?;
         self.push_to(SiteName::A, Release::Live).await?;
         self.declare(SiteName::B).await?;
         self[SiteName::B].run("follow wait --wait 30s").await?;
@@ -98,6 +109,12 @@ impl Pair {
         let file = self.folder.path().join("document.yaml");
         fs::write(&file, document)?;
         self[name].run(&format!("apply --yes -f {}", file.display())).await.map(drop)
+    }
+
+    /// Gives a team a rule that it has hardly had before. A replica skips it.
+    pub(super) async fn change_team_rule(&self, name: SiteName) -> Result<()> {
+        let rule = json!({"repositories": "ops/**", "keep_newest": rand::random_range(1..10_000)});
+        self.apply(name, &json!({"kind": "retention", "name": "ops", "rules": [rule]}).to_string()).await
     }
 
     /// Whether each site can ask the other.

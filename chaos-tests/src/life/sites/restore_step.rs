@@ -37,7 +37,9 @@ words! {
         Unblock = "unblock",
         /// An owner applies the access and retention documents of a team.
         Grant = "grant",
-        /// The owner deletes them.
+        /// Replaces the scanner's key, unless the only site that could do so is being restored.
+        RotateKey = "rotate-key",
+        /// The owner deletes the team's documents.
         Withdraw = "withdraw",
     }
 }
@@ -45,13 +47,17 @@ words! {
 /// The sequence of a seed: the stages of a disaster, with other steps in between.
 pub(super) fn generate(seed: u64) -> Vec<RestoreStep> {
     use RestoreStep::{
-        Backup, Begin, Block, Finish, Git, Grant, Interrupt, Push, Restart, Revoke, SecondSite, Unblock, Wipe, Withdraw,
+        Backup, Begin, Block, Finish, Git, Grant, Interrupt, Push, Restart, Revoke, RotateKey, SecondSite, Unblock,
+        Wipe, Withdraw,
     };
 
     let mut random = random(seed, 6, 0);
     let others = Vec::from_iter(RestoreStep::ALL.iter().copied().filter(|step| *step >= Restart));
     let mut steps = if seed % 2 == 1 { vec![SecondSite] } else { Vec::new() };
-    for step in [Block, Grant, Revoke, Backup, Unblock, Wipe, Withdraw, Git, Push, Begin, Interrupt, Begin, Finish] {
+    for step in [
+        Block, Grant, RotateKey, Revoke, Backup, RotateKey, Unblock, Wipe, Withdraw, Grant, Git, Push, Begin,
+        Interrupt, Begin, Finish,
+    ] {
         while random.random_bool(0.5) {
             steps.push(pick(&mut random, &others));
         }

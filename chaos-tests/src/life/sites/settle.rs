@@ -75,6 +75,7 @@ impl Pair {
             }
         }
         self.compare(leader).await?;
+        self.compare_documents(leader).await?;
         self.compare_damaged(leader).await
     }
 
@@ -95,6 +96,20 @@ impl Pair {
         let (tags, _) = follower.tags_at(None).await?;
         ensure!(tags == expected, "{role:?} has {tags:?} instead of {expected:?}");
         self.verify(follower, &tags, false).await
+    }
+
+    async fn compare_documents(&self, leader: SiteName) -> Result<()> {
+        let primary = &self[leader];
+        let replica = &self[leader.other()];
+        for name in ["access/default", "retention/ops"] {
+            let wanted = primary.document(name).await?;
+            let found = replica.document(name).await?;
+            ensure!(found == wanted, "the replica has another {name}: {found:?} instead of {wanted:?}");
+        }
+        let wanted = primary.retired_keys(&self.scanner_keys).await?;
+        let found = replica.retired_keys(&self.scanner_keys).await?;
+        ensure!(found == wanted, "the sites have retired different scanner keys: {found:?} and {wanted:?}");
+        Ok(())
     }
 
     /// The follower gets back each lost layer that the source has.

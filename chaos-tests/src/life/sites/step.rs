@@ -57,6 +57,10 @@ words! {
         /// Creates the robot `ci`, or replaces its older token.
         NewToken = "new-token",
         DeleteRobot = "delete-robot",
+        /// Changes the retention rules of a team, unless the site refuses that.
+        TeamRule = "team-rule",
+        /// Retires the scanner's key, and registers a new one.
+        RotateKey = "rotate-key",
         /// Sets a quota that two images fill, or removes it.
         Quota = "quota",
         /// Leaves it no room for another image.
@@ -142,7 +146,7 @@ fn episode(random: &mut impl RngExt) -> Vec<SiteStep> {
     let here = |action| SiteStep::Site(action, site);
     let there = |action| SiteStep::Site(action, site.other());
     let settle = SiteStep::Pair(PairAction::Settle);
-    let mut steps = match random.random_range(0..12) {
+    let mut steps = match random.random_range(0..14) {
         0 => vec![here(SiteAction::Cut), there(SiteAction::Cut), here(SiteAction::TakeOver)],
         1 => vec![here(SiteAction::TakeOver), SiteStep::Pair(PairAction::Mend), there(SiteAction::Resume)],
         2 => vec![settle, SiteStep::Pair(PairAction::HandOver)],
@@ -157,6 +161,8 @@ fn episode(random: &mut impl RngExt) -> Vec<SiteStep> {
             vec![settle, SiteStep::Tag(TagAction::Push, tag), SiteStep::Tag(action, tag)]
         }
         9 => vec![settle, push(random), SiteStep::Pair(PairAction::EraseRepository), push(random)],
+        10 => vec![here(SiteAction::SaveBackup), there(SiteAction::TakeOver), there(SiteAction::TeamRule)],
+        11 => vec![here(SiteAction::RotateKey), here(SiteAction::TeamRule), here(SiteAction::RotateKey)],
         _ => vec![any_step(random), any_step(random)],
     };
     for _ in 0..random.random_range(0..3) {

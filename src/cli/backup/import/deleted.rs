@@ -1,9 +1,9 @@
-//! Names what an import would bring back although it was deleted, and the access rules that it would replace.
+//! Names what an import would bring back although it was deleted, and the documents that it would replace.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::Context as _;
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::{DocumentKind, DocumentName, Sharing};
 use reqwest::{Method, RequestBuilder};
 
 use super::opening::ImportPlan;
@@ -17,7 +17,7 @@ use crate::cli::backup::layout::{CLUSTER, time_ms};
 use crate::cli::confirm;
 use crate::cli::documents::text_at;
 use crate::cli::output::complain;
-use crate::documents::source::without_source;
+use crate::documents::retention_copy::bare;
 
 /// How many names a warning has.
 const NAMED_MAX: usize = 20;
@@ -44,10 +44,17 @@ impl Import {
             plan.documents.remove(&documents);
         }
         warn("this brings back what was deleted here, unless you use --skip-deleted", &deleted);
-        warn("this replaces access rules, whichever repositories are imported", &replaced);
+        warn("this replaces these documents, whichever repositories are imported", &replaced);
         if !self.dry_run && !self.consent.yes && deleted.len() + replaced.len() > 0 {
             confirm::require("Import anyway?", "Nothing was imported").await?;
         }
+        Ok(())
+    }
+
+    /// Names the documents that a restore replaces, unless Git declares them. Nobody is asked: that is what a restore is for.
+    pub(super) async fn name_replaced(&self, plan: &ImportPlan) -> anyhow::Result<()> {
+        let (_, replaced) = self.compare_documents(plan).await?;
+        warn("the restore replaces these documents, unless Git declares them", &replaced);
         Ok(())
     }
 
@@ -94,7 +101,7 @@ impl Import {
         .await
     }
 
-    /// The documents and blocks of the plan that were deleted here, and the access documents that differ.
+    /// The documents and blocks of the plan that were deleted here, and the documents that would be replaced.
     async fn compare_documents(&self, plan: &ImportPlan) -> anyhow::Result<(BTreeSet<DocumentName>, Vec<String>)> {
         let mut deleted = BTreeSet::new();
         let mut replaced = Vec::new();
@@ -121,9 +128,9 @@ impl Import {
                 if self.deleted_ms(name).await? > made_ms {
                     deleted.insert(name.clone());
                 }
-            } else if name.kind() == DocumentKind::Access {
+            } else if name.sharing() != Sharing::GrowOnly {
                 let current = text_at(&self.node, name, revision).await?;
-                if without_source(&current).trim() != without_source(text).trim() {
+                if bare(&current) != bare(text) {
                     replaced.push(name.to_string());
                 }
             }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::rules::glob;
-use flotilla_raft::second_site::is_account_document;
 use flotilla_raft::{DocumentKind, DocumentName};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
@@ -243,7 +242,7 @@ impl Import {
         for change in &changes {
             let name = &change.document;
             if change.result == DocumentResult::Skipped
-                || is_account_document(name)
+                || name.is_mirrored()
                 || matches!(name.kind(), DocumentKind::Follow | DocumentKind::Hook | DocumentKind::Scanner)
             {
                 tell_warnings(change);

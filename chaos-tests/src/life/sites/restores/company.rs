@@ -28,7 +28,7 @@ rules:
 const TEAM: &str = "
 {kind: access, name: team, rules: [{who: ['robot:ci'], may: push, repositories: ['team/**']}]}
 ---
-{kind: retention, name: team, rules: [{repositories: 'team/**', keep_newest: 100}]}
+{kind: retention, name: team, rules: [{repositories: 'team/**', keep_newest: COUNT}]}
 ";
 
 /// A change that can be repeated at another site.
@@ -45,7 +45,8 @@ pub(super) enum SiteChange {
     Untag,
     Block(&'static str),
     Unblock,
-    Grant,
+    /// Applies a team's documents, with a rule that keeps this many tags.
+    Grant(usize),
     Withdraw,
 }
 
@@ -59,7 +60,7 @@ impl SiteChange {
     pub(super) fn deletes(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Untag, Self::Push { tag, .. }) => tag == "live",
-            (Self::Unblock, Self::Block(_)) | (Self::Withdraw, Self::Grant) => true,
+            (Self::Unblock, Self::Block(_)) | (Self::Withdraw, Self::Grant(_)) => true,
             _ => false,
         }
     }
@@ -73,6 +74,9 @@ pub(super) struct Observation {
     documents: BTreeSet<String>,
     /// Whether each of [`Company::tokens`] works.
     tokens: Vec<bool>,
+    team_retention: Option<String>,
+    /// Whether each of [`Company::scanner_keys`] is retired.
+    retired_keys: Vec<bool>,
 }
 
 pub(super) struct Company {
@@ -86,6 +90,8 @@ pub(super) struct Company {
     extra: Option<String>,
     /// The tokens that these two have had.
     pub(super) tokens: Vec<String>,
+    /// The scanner's document after each new key.
+    pub(super) scanner_keys: Vec<String>,
     operator: String,
     owner: String,
 }
@@ -106,7 +112,7 @@ impl Company {
         fs::create_dir(folder.path().join("follow"))?;
         fs::write(folder.path().join("follow/other"), format!("operator:{operator}"))?;
         let fixed = vec![ACCESS.to_owned(), operator_text, owner_text];
-        Ok(Self { folder, fixed, ci, extra: None, tokens: vec![token], operator, owner })
+        Ok(Self { folder, fixed, ci, extra: None, tokens: vec![token], scanner_keys: Vec::new(), operator, owner })
     }
 
     pub(super) async fn empty_site(&self, name: SiteName) -> Result<PairedSite> {
@@ -165,7 +171,9 @@ impl Company {
                 site.client.send(Method::PUT, DOCUMENTS, &[], block.to_string().into()).await?.status
             }
             SiteChange::Unblock => site.client.delete(&format!("{DOCUMENTS}/block/alarm")).await?.status,
-            SiteChange::Grant => owner.send(Method::PUT, DOCUMENTS, &[], TEAM.into()).await?.status,
+            SiteChange::Grant(count) => {
+                owner.send(Method::PUT, DOCUMENTS, &[], TEAM.replace("COUNT", &count.to_string()).into()).await?.status
+            }
             SiteChange::Withdraw => {
                 owner.delete(&format!("{DOCUMENTS}/retention/team")).await?;
                 owner.delete(&format!("{DOCUMENTS}/access/team")).await?.status
@@ -189,12 +197,16 @@ impl Company {
         let list = site.client.get("/api/v1/documents").await?.expect(&[200])?.json();
         let names =
             list["versions"].as_array().context("a list")?.iter().filter_map(|version| version["document"].as_str());
-        let documents = names.filter(|name| !ignored.contains(name)).map(str::to_owned).collect();
+        // Each site has a scanner document of its own, which `retired_keys` stands for.
+        let documents =
+            names.filter(|name| !ignored.contains(name) && *name != "scanner/default").map(str::to_owned).collect();
 
         let mut tokens = Vec::new();
         for token in &self.tokens {
             tokens.push(site.accepts(token).await?);
         }
-        Ok(Observation { tags: tags.collect(), documents, tokens })
+        let team_retention = site.document("retention/team").await?;
+        let retired_keys = site.retired_keys(&self.scanner_keys).await?;
+        Ok(Observation { tags: tags.collect(), documents, tokens, team_retention, retired_keys })
     }
 }

@@ -127,7 +127,8 @@ impl Disaster {
             RestoreStep::Untag => self.change(SiteChange::Untag).await?,
             RestoreStep::Block => self.change(SiteChange::Block("alarm")).await?,
             RestoreStep::Unblock => self.change(SiteChange::Unblock).await?,
-            RestoreStep::Grant => self.change(SiteChange::Grant).await?,
+            RestoreStep::Grant => self.change(SiteChange::Grant(rand::random_range(100..10_000))).await?,
+            RestoreStep::RotateKey => self.rotate_scanner_key().await?,
             RestoreStep::Withdraw => self.change(SiteChange::Withdraw).await?,
             _ => {}
         }
@@ -141,6 +142,20 @@ impl Disaster {
         self.pushes += 1;
         let tag = tag.map_or(format!("build-{}", self.pushes), str::to_owned);
         self.change(SiteChange::Push { repository, tag, image: Image::random(&mut rand::rng(), &[1000]) }).await
+    }
+
+    async fn rotate_scanner_key(&mut self) -> Result<()> {
+        let site = match &self.second {
+            Some(second) if self.at_second.is_some() => second,
+            _ if self.stage < Stage::Wiped => &self.site,
+            _ => return Ok(()),
+        };
+        let document = site.rotate_scanner_key(self.company.folder.path()).await?;
+        self.company.scanner_keys.push(document);
+        if self.at_second.is_some() {
+            self.at_second = self.observe_second().await?;
+        }
+        Ok(())
     }
 
     async fn change(&mut self, change: SiteChange) -> Result<()> {
@@ -241,10 +256,8 @@ impl Disaster {
             if self.site.role().await?.state == "stopped" {
                 self.site.run("follow resume --yes").await?;
             }
-            // A restored retention document is the site's own.
-            let ignored = ["retention/team"];
-            let found = self.company.observe(&self.site, "team/**", &ignored).await?;
-            let wanted = self.company.observe(second, "team/**", &ignored).await?;
+            let found = self.company.observe(&self.site, "team/**", &[]).await?;
+            let wanted = self.company.observe(second, "team/**", &[]).await?;
             ensure!(found == wanted, "{found:?} instead of {wanted:?}: {:?}", self.site.role().await?);
             Ok(())
         });

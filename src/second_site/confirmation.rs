@@ -1,0 +1,57 @@
+//! Ends the pause of retention for a team whose rules were copied from another site (docs/adr/0045).
+
+use flotilla_raft::command::FollowAction;
+use flotilla_raft::secrets::SecretTerms;
+use flotilla_raft::{DocumentCondition, DocumentName, WholeState as _};
+
+use super::SecondSites;
+use super::error::FollowError;
+use crate::documents::{self, account_changes, parse_stored, retention_copy};
+use crate::http::error::{Code, HttpError};
+use crate::process::blocking::blocking;
+
+impl SecondSites {
+    /// Lets a copied retention document delete in all paths of its team, after the usual notice. Returns the revision.
+    ///
+    /// # Errors
+    /// 404 if retention is not paused for the team, 412 if the document has changed meanwhile, 503 without a quorum.
+    pub(crate) async fn confirm_retention(&self, name: &DocumentName) -> Result<u64, HttpError> {
+        self.consensus.read_barrier().await?;
+        match self.store_confirmation(name).await? {
+            Some(revision) => Ok(revision),
+            None => Err(HttpError::not_found(Code::Unsupported, format!("{name} is not waiting for a confirmation"))),
+        }
+    }
+
+    async fn store_confirmation(&self, name: &DocumentName) -> Result<Option<u64>, FollowError> {
+        let site = self.clone();
+        let name = name.clone();
+        let prepare = move || {
+            let registry = site.consensus.registry();
+            let in_force = site.maintenance.documents();
+            let stored = registry.document_at(&name, u64::MAX)?;
+            let is_paused = in_force.paused_retention(registry)?.iter().any(|team| team == name.name());
+            let Some((revision, version)) = stored.filter(|_| is_paused) else { return anyhow::Ok(None) };
+            let put = parse_stored(&retention_copy::confirmed(&version.text.unwrap_or_default()))?;
+            let space = in_force.space_change(registry, &put, &[])?;
+            let batch = documents::batch(put, Vec::new(), Some(DocumentCondition::At(revision)), space);
+            let record = site.copies()?.get(&name).map(|follow| registry.follow(follow)).transpose()?;
+            Ok(Some((batch, record.flatten())))
+        };
+        let Some((batch, record)) = blocking(prepare).await?? else { return Ok(None) };
+        let terms = SecretTerms::default();
+        let command = match record {
+            // Apply only lets the record of a copy change it.
+            Some(record) => {
+                let change = Box::new(account_changes::change(&self.consensus, batch, terms).await?);
+                self.command(
+                    &record.name,
+                    record.since,
+                    FollowAction::Documents { change, origins: Vec::new(), known: None },
+                )
+            }
+            None => account_changes::command(&self.consensus, batch, terms).await?,
+        };
+        self.propose(command).await.map(Some)
+    }
+}

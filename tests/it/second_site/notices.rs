@@ -1,0 +1,66 @@
+//! A failover while the former primary has no `follow` document for its replica.
+
+use anyhow::{Result, ensure};
+use chaos_tests::cluster::Cluster;
+
+use super::teams::status_says;
+use super::{APP, catch_up, follow, on_sites, status_when};
+use crate::fixture::{SOON, push_small, succeeds, tags_of};
+
+const SCOPE: &str = "repositories: [team/**]";
+
+async fn fail_over(a: &Cluster, b: &Cluster) -> Result<()> {
+    push_small(a, APP, "v1").await?;
+    follow(b, a, SCOPE).await?;
+    catch_up(b, &a.client()).await?;
+    a.node(0).kill();
+    let said = succeeds(b, &["follow", "take-over", "--yes"]).await?;
+    ensure!(said.contains("the other one stops taking pushes"), "{said}");
+    a.node(0).restart()?;
+    a.wait_ready(SOON).await?;
+    status_says(a, "pushes to team/** have stopped").await
+}
+
+async fn upload_status(site: &Cluster, repository: &str) -> Result<u16> {
+    Ok(site.client().post(&format!("/v2/{repository}/blobs/uploads/")).await?.status)
+}
+
+#[test]
+fn the_former_primary_stops_pushes_to_what_was_followed_and_can_become_a_replica() -> Result<()> {
+    on_sites(async |a, b| {
+        fail_over(a, b).await?;
+        ensure!(upload_status(a, APP).await? == 403 && upload_status(a, "other/app").await? == 202);
+
+        push_small(b, APP, "v2").await?;
+        follow(a, b, SCOPE).await?;
+        succeeds(a, &["follow", "resume", "--yes"]).await?;
+        catch_up(a, &b.client()).await?;
+        ensure!(tags_of(&a.client(), APP).await? == ["v1", "v2"]);
+        succeeds(b, &["follow", "hand-over"]).await?;
+        push_small(a, APP, "v3").await.map(drop)
+    })
+}
+
+#[test]
+fn one_command_overrules_a_replica_which_cannot_stop_the_primary_again() -> Result<()> {
+    on_sites(async |a, b| {
+        fail_over(a, b).await?;
+        succeeds(a, &["follow", "take-over", "--yes"]).await?;
+        status_when(b, |status| status["takes_pushes"] == false).await?;
+
+        let query = format!("follower={}&repositories=**&accounts=false&level=11&number=99", "1".repeat(32));
+        a.client().post(&format!("/api/v1/source/take-over?{query}")).await?.expect(&[409])?;
+        push_small(a, APP, "v2").await.map(drop)
+    })
+}
+
+#[test]
+fn a_primary_with_a_follow_document_only_believes_the_site_that_it_asks() -> Result<()> {
+    on_sites(async |a, b| {
+        super::bad_days::pair(a, b, SCOPE).await?;
+        let query = format!("follower={}&repositories=**&accounts=false&level=11&number=99", "1".repeat(32));
+        a.client().post(&format!("/api/v1/source/take-over?{query}")).await?.expect(&[409])?;
+        ensure!(upload_status(a, APP).await? == 202);
+        Ok(())
+    })
+}
