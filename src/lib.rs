@@ -7,6 +7,7 @@ mod api;
 mod blobs;
 mod cache;
 mod cli;
+mod client;
 mod documents;
 mod events;
 mod http;
@@ -20,6 +21,8 @@ pub mod properties;
 mod registry;
 mod second_site;
 mod server;
+mod terminal;
+mod tools;
 mod trust;
 mod values;
 

@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use flotilla_raft::Actor;
 use reqwest::Method;
 
-use super::api::{self, Node, Query};
 use super::image_names;
-use super::output::complain;
+use super::options::Query;
 use crate::api::access::ExplainedAccess;
+use crate::client::api::{self, Node};
 use crate::documents::access::Permission;
 use crate::documents::issuer::Issuer;
+use crate::terminal::output::complain;
 
 /// Explain who may do what
 #[derive(Debug, clap::Subcommand)]

@@ -17,17 +17,20 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use super::api::{self, Node, Query, if_not_admin};
-use super::documents::{reviving, texts};
-use super::output::{complain, say_empty, table};
-use super::password::ask;
-use super::preview::{tell_effects, tell_notes, tell_warnings};
+use super::documents::texts;
+use super::options::Query;
+use super::preview::{tell_effects, tell_notes};
 use crate::access::passwords::hashed;
 use crate::access::{ADMINS, Login};
 use crate::api::account::{AccountChanged, PasswordChange, Profile};
 use crate::api::documents::{ChangedDocument, DocumentChanges};
+use crate::client::api::{self, Node, if_not_admin};
+use crate::client::documents::reviving;
+use crate::client::documents::tell_warnings;
+use crate::client::password::ask;
 use crate::documents::account::{User, check_name, is_name};
 use crate::documents::source::keeping_source;
+use crate::terminal::output::{complain, say_empty, table};
 use crate::values::{password, text};
 pub(super) use robots::RobotCommand;
 

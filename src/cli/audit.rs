@@ -6,12 +6,13 @@ use clap::ValueEnum as _;
 use flotilla_raft::{Actor, RepositoryName};
 
 use super::access::full_name;
-use super::api::{self, Query};
 use super::image_names::{self, Digestible};
-use super::input;
-use super::output::{self, complain};
+use super::options::Query;
 use crate::access::audit::{AuditAction, CSV_HEADER};
 use crate::api::audit::{AuditQuery, AuditRecords, ToldGaps};
+use crate::client::api;
+use crate::terminal::input;
+use crate::terminal::output::{self, complain};
 use crate::values::escape;
 
 /// Search the audit logs of all nodes, and print who did what.

@@ -9,19 +9,22 @@ use reqwest::header::{ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::json;
 
-use super::api::{self, Failure, Node};
-use super::confirm::{self, Consent, NoQuestion};
 use super::documents::{tell_changes, texts};
 use super::image_names;
-use super::output::{Format, complain, counted, say};
+use super::options::Format;
+use super::options::{Consent, NoQuestion};
 use crate::access::audit::AuditRecord;
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
 use crate::api::documents::DocumentChanges;
+use crate::client::api::{self, Failure, Node};
+use crate::client::blocks::{read, update};
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
 use crate::documents::scanner::SCANNER;
 use crate::registry::image::Platform;
+use crate::terminal::confirm;
+use crate::terminal::output::{complain, counted, say};
 use crate::values::duration;
 use crate::values::text::bare;
 use crate::values::timestamp::{now, rfc3339};
@@ -31,9 +34,6 @@ const SEARCHED_TOGETHER: usize = 90;
 
 /// How many blocks an error lists, and how many versions a plan.
 const LISTED_MAX: usize = 20;
-
-/// How often a block is read and written if others change it in between.
-const ATTEMPTS: usize = 10;
 
 /// Stop an image everywhere: no pulls, no new pods, and it is not fetched again.
 ///
@@ -105,46 +105,6 @@ fn image(text: &str) -> Result<String, String> {
 
 fn time(text: &str) -> Result<String, &'static str> {
     duration::point_in_time(text, now()).map(|time| rfc3339(time.as_millis() as u64))
-}
-
-/// Writes the text that `change` makes of the current block with this name, if it returns one. Starts again if somebody else
-/// writes the block in between, whose digests would otherwise be lost. `query` is empty or begins with `?`.
-pub(super) async fn update(
-    node: &Node,
-    name: &str,
-    query: &str,
-    change: &impl Fn(Option<Block>) -> Option<String>,
-) -> Result<Option<Response>, Failure> {
-    for _ in 0..ATTEMPTS {
-        let (current, (condition, version)) = match read(node, name).await? {
-            Some((block, version)) => (Some(block), (IF_MATCH, version)),
-            None => (None, (IF_NONE_MATCH, HeaderValue::from_static("*"))),
-        };
-        let Some(text) = change(current) else { return Ok(None) };
-        let fill = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT).header(condition, version).body(text);
-        let answer = node.open(Method::PUT, &format!("/api/v1/documents{query}"), fill).await;
-        let answer = answer.map_err(Failure::Temporary)?;
-        if answer.status() != StatusCode::PRECONDITION_FAILED {
-            return api::succeeded(answer).await.map(Some);
-        }
-    }
-    Err(Failure::Final(anyhow!("block/{name} was not written, because others keep changing it: run this again")))
-}
-
-/// A block and its `ETag`; `None` if it does not exist.
-async fn read(node: &Node, name: &str) -> Result<Option<(Block, HeaderValue)>, Failure> {
-    let path = format!("/api/v1/documents/block/{name}");
-    let answer = node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await;
-    let answer = answer.map_err(Failure::Temporary)?;
-    if answer.status() == StatusCode::NOT_FOUND {
-        return Ok(None);
-    }
-    let answer = api::succeeded(answer).await?;
-    let version = answer.headers().get(ETAG).cloned();
-    let version = version.with_context(|| format!("block/{name} came without an ETag")).map_err(Failure::Final)?;
-    let text = answer.text().await.map_err(|error| Failure::Temporary(error.without_url().into()))?;
-    let block = Block::parse(&text).with_context(|| format!("cannot read block/{name}")).map_err(Failure::Final)?;
-    Ok(Some((block, version)))
 }
 
 impl BlockCommand {

@@ -11,13 +11,14 @@ use flotilla_storage::data_dir;
 use rustix::fs::{Access, access};
 use serde_json::{Map, json};
 
-use super::api::CONFIG_FILE;
-use super::input;
-use super::output::{Format, complain, say_document};
+use super::options::Format;
+use crate::client::api::CONFIG_FILE;
 use crate::documents;
 use crate::http::certificate::{CertificateSource, ChainRole, PortCertificate};
 use crate::peers::secret::ClusterSecret;
 use crate::process::config::{Config, Flags, Loaded, TlsFiles};
+use crate::terminal::input;
+use crate::terminal::output::{complain, say_document};
 use crate::values::timestamp::expiry;
 
 /// Check a configuration and print it as TOML, with the source of each value.

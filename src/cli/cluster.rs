@@ -7,18 +7,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
-use super::api::{self, Node, Query};
-use super::confirm::{self, Consent, NoQuestion};
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
-use super::output::{complain, say};
+use super::options::Query;
+use super::options::{Consent, NoQuestion};
 use super::reset_time::ResetTime;
 use super::status::Status;
 use crate::api::cluster::ConfirmedMove;
 use crate::api::status::{ClusterStatus, Verdict};
+use crate::client::api::{self, Node};
 use crate::kubernetes::Installation;
 use crate::node::cluster::recovery::StartRequest;
 use crate::process::problems::{Problem, ProblemKind};
+use crate::terminal::confirm;
+use crate::terminal::output::{complain, say};
 
 /// How long a pod may take to start or end, and how often to check.
 const CHANGE_MAX: Duration = Duration::from_secs(300);
@@ -92,7 +94,7 @@ impl Cluster {
                 Ok(ExitCode::SUCCESS)
             }
             Self::AbandonRestore { node, consent } => {
-                api::run(super::backup::abandon_restore(&node, consent))?;
+                api::run(crate::tools::backup::abandon_restore(&node, consent.yes))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::MarkGap { node } => {

@@ -9,8 +9,8 @@ use clap::{Arg, Command};
 use clap_complete::Shell;
 use flotilla_raft::DocumentKind;
 
-use super::output::{complain, counted, say_lines};
 use super::{help, kinds};
+use crate::terminal::output::{complain, counted, say_lines};
 use crate::values::path;
 
 /// Print a script with which a shell completes commands and options, or write the man pages.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
-use super::output::say;
 use crate::node::cluster::recovery::StartRequest;
+use crate::terminal::output::say;
 
 /// A change of a node's own data.
 #[derive(Debug, clap::Args)]

@@ -9,24 +9,25 @@ use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::api::{self, Node};
 use super::lockout::{self, PendingChange};
-use super::output::{Format, complain, say, say_document, say_empty, table, time};
-use super::preview::{ShownPreview, tell_notes, tell_warnings};
+use super::options::Format;
+use super::preview::{ShownPreview, tell_notes};
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::teams::{self, TeamOwner};
-use super::{confirm, input, kinds, retention};
+use super::{kinds, retention};
 use crate::api::documents::{
     ChangedDocument, DocumentChanges, DocumentResult, DocumentRollback, DocumentVersions, ListedVersion,
 };
 use crate::api::follows::FollowList;
+use crate::client::api::{self, Node};
+use crate::client::documents::tell_warnings;
+use crate::client::documents::{reviving, text_at, texts_at};
 use crate::documents::source::without_source;
 use crate::documents::{join, removals, yaml};
+use crate::terminal::output::{complain, say, say_document, say_empty, table, time};
+use crate::terminal::{confirm, input};
 
 const NO_DOCUMENTS: &str = "there are no documents: add one with `flotilla apply -f FILE` or `flotilla edit KIND/NAME`";
-
-/// How many documents are fetched at a time.
-const FETCHES_MAX: usize = 16;
 
 /// The commands for documents of any kind.
 #[derive(Debug, clap::Subcommand)]
@@ -258,11 +259,7 @@ fn template(what: &str) -> Option<String> {
 /// Gets the text of one document, of all documents of a kind, or of all documents: at a revision, or now. An owner
 /// only gets those of their teams, and an error for a kind that teams do not have.
 pub(super) async fn texts(node: &Node, what: Option<&str>, revision: Option<u64>) -> anyhow::Result<Vec<String>> {
-    let at = revision.map_or_else(String::new, |revision| format!("?revision={revision}"));
-    let (DocumentVersions { revision, versions }, _) = node.get(&format!("/api/v1/documents{at}")).await?;
-    let mut names = Vec::from_iter(versions.into_iter().map(|version| version.document));
-    names.retain(|name| what.is_none_or(|what| what == name.kind_text() || what == name.as_str()));
-    let texts = Vec::from_iter(texts_at(node, names, revision).await?.into_iter().map(|(_, text)| text));
+    let texts = crate::client::documents::texts(node, what, revision).await?;
     if texts.is_empty()
         && let Some(kind) = what.and_then(kinds::named)
         && let Some(owner) = TeamOwner::with_short_list(node).await?
@@ -270,24 +267,6 @@ pub(super) async fn texts(node: &Node, what: Option<&str>, revision: Option<u64>
         owner.check_kind(kind)?;
     }
     Ok(texts)
-}
-
-/// Gets the texts of some documents at a revision, in the same order. With teams, there may be thousands.
-pub(super) async fn texts_at(
-    node: &Node,
-    names: Vec<DocumentName>,
-    revision: u64,
-) -> anyhow::Result<Vec<(DocumentName, String)>> {
-    let fetches = stream::iter(names).map(|name| async move {
-        let text = text_at(node, &name, revision).await?;
-        anyhow::Ok((name, text))
-    });
-    fetches.buffered(FETCHES_MAX).try_collect().await
-}
-
-pub(super) async fn text_at(node: &Node, document: &DocumentName, revision: u64) -> anyhow::Result<String> {
-    let path = format!("/api/v1/documents/{document}?revision={revision}");
-    Ok(node.send(Method::GET, &path, |request| request).await?.text().await?)
 }
 
 impl History {
@@ -510,11 +489,6 @@ async fn show_removed_rules(node: &Node, name: &DocumentName, new: &str) -> anyh
     removed.retain(|removal| removal.is_protective);
     removed.iter().for_each(|removal| complain(format_args!("{name}: this removes {}", removal.what)));
     Ok(!removed.is_empty())
-}
-
-/// Adds the option `--revive-secrets` to a request that applies documents, if it was given.
-pub(super) fn reviving(request: RequestBuilder, revive_secrets: bool) -> RequestBuilder {
-    if revive_secrets { request.query(&[("revive_secrets", "true")]) } else { request }
 }
 
 /// Prints the response to a change.

@@ -9,15 +9,16 @@ use std::{env, fs};
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::{DocumentKind, DocumentName};
 
-use super::api::{self, NoAnswer, Node};
 use super::apply::Apply;
-use super::documents::text_at;
-use super::output::{complain, complain_of, path_argument, say};
+use super::kinds;
 use super::teams::{self, TeamOwner};
-use super::{confirm, kinds};
 use crate::api::documents::DocumentVersions;
+use crate::client::api::{self, NoAnswer, Node};
+use crate::client::documents::text_at;
 use crate::documents::files;
 use crate::documents::source::source_in;
+use crate::terminal::confirm;
+use crate::terminal::output::{complain, complain_of, path_argument, say};
 use crate::values::text;
 
 /// Change a document in your editor, or write a new one.

@@ -4,13 +4,14 @@ use std::process::ExitCode;
 
 use reqwest::{Method, RequestBuilder};
 
-use super::api::accepted;
-use super::api::{self, Query};
-use super::input::success_if_complete;
 use super::inspect::made;
-use super::output::table;
+use super::options::Query;
 use crate::admission::workloads::{ExposedImage, Exposure};
+use crate::client::api;
+use crate::client::api::accepted;
 use crate::registry::image::ShortDigest;
+use crate::terminal::input::success_if_complete;
+use crate::terminal::output::table;
 use crate::trust::scans::Question;
 
 /// How many of the images without a report are named. The JSON output has all.

@@ -10,13 +10,14 @@ use flotilla_raft::recovery::{self, Verified};
 use flotilla_storage::{BlobStore, StorageError, data_dir, durable_file};
 use serde_json::json;
 
-use super::api;
-use super::output::{Format, complain, counted, say};
-use super::progress::{Amount, ProgressBar};
+use super::options::Format;
+use crate::client::api;
 use crate::node::cluster::recovery::{each_file, incomplete_images};
 use crate::peers::node_id;
 use crate::registry::maintenance::{Verification, take_back};
 use crate::server::lifecycle;
+use crate::terminal::output::{complain, counted, say};
+use crate::terminal::progress::{Amount, ProgressBar};
 
 /// Verify the log, the state and all blobs of a stopped node.
 ///

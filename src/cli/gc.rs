@@ -5,14 +5,16 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use reqwest::Method;
 
-use super::api::{self, Query};
-use super::confirm::NoQuestion;
 use super::image_names::{self, Digestible};
-use super::input::success_if_complete;
-use super::output::{counted, table, time};
+use super::options::NoQuestion;
+use super::options::Query;
 use crate::api::gc::{
     DeletionPause, DigestUse, GcCandidate, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused,
 };
+use crate::client::api;
+use crate::terminal::deletions::paused;
+use crate::terminal::input::success_if_complete;
+use crate::terminal::output::{counted, table, time};
 use crate::values::timestamp::{now, rfc3339};
 
 const PLAN: &str = "/api/v1/gc/plan";
@@ -217,19 +219,6 @@ fn untagged_notes(untagged: &UntaggedImages) -> Vec<String> {
         lines.push("The search for images without a tag was cut short, so there may be more.".to_owned());
     }
     lines
-}
-
-/// Says that automatic deletions are paused, and why.
-pub(super) fn paused(pause: &DeletionPause) -> String {
-    let reason = match &pause.until {
-        Some(until) => format!(
-            "Automatic deletions are paused until {}, because the registry was off or its clocks have jumped.",
-            time(until)
-        ),
-        None => "Automatic deletions are paused, because the registry has dates in the future: see `flotilla status`."
-            .to_owned(),
-    };
-    format!("{reason} `gc run` and `retention run` do not wait: they delete at once.")
 }
 
 fn report(report: &GcReport) -> String {

@@ -4,11 +4,12 @@ use std::process::ExitCode;
 
 use reqwest::Method;
 
-use super::api::{self, Query};
-use super::confirm::NoQuestion;
-use super::output::{say_empty, table};
+use super::options::NoQuestion;
+use super::options::Query;
 use crate::api::hooks::{HookStatuses, HookTest, SkippedEvents};
+use crate::client::api;
 use crate::documents::account::is_name;
+use crate::terminal::output::{say_empty, table};
 
 /// Show whether webhooks deliver their events, test one, or skip an event
 ///

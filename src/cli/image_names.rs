@@ -8,11 +8,11 @@ use reqwest::{Method, Response, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::api::{self, Node};
-use super::input;
 use crate::api::image_names::{ResolvedImage, unknown_host, unknown_host_before};
+use crate::client::api::{self, Node};
 use crate::documents::image_reference::without_scheme;
 use crate::registry::image::{ImageName, Pointer};
+use crate::terminal::input;
 use crate::values::text::bare;
 use crate::values::{escape, name};
 

@@ -5,11 +5,12 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use reqwest::{Method, RequestBuilder};
 
-use super::api::accepted;
-use super::api::{self, Query};
 use super::image_names;
-use super::output::{self, complain, counted, table};
+use super::options::Query;
+use crate::client::api;
+use crate::client::api::accepted;
 use crate::registry::image::{ImageName, ShortDigest};
+use crate::terminal::output::{self, complain, counted, table};
 use crate::trust::inspection::{Fact, Inspection};
 use crate::values::timestamp::ago;
 

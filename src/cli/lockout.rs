@@ -7,14 +7,14 @@ use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 
-use super::api::Node;
-use super::output::complain;
 use crate::api::account::Profile;
 use crate::api::documents::ListedVersion;
+use crate::client::api::Node;
 use crate::documents::access::{ADMINS, AccessRules, Permission, subjects};
 use crate::documents::account::{Robot, User, is_account};
 use crate::documents::delegation::has_teams;
 use crate::documents::issuer::Issuer;
+use crate::terminal::output::complain;
 
 /// A document that is about to change.
 pub(super) struct PendingChange {

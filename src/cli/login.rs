@@ -8,11 +8,13 @@ use anyhow::{Context as _, bail, ensure};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::{Deserialize, Serialize};
 
-use super::api::{self, Node, Query};
-use super::output::{Format, complain, prompt, say, table};
-use super::password::{UserOption, ask};
-use super::remembered::{Address, Credentials, DockerStore, KnownRegistry, Registries, is_token};
+use super::options::Format;
+use super::options::Query;
 use crate::api::account::Profile;
+use crate::client::api::{self, Node};
+use crate::client::password::{UserOption, ask};
+use crate::client::remembered::{Address, Credentials, DockerStore, KnownRegistry, Registries, is_token};
+use crate::terminal::output::{complain, prompt, say, table};
 use crate::values::{password, path, pem, text};
 
 /// The name that goes with a token. Nodes ignore it, but docker needs one.

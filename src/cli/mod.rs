@@ -7,21 +7,19 @@
 
 mod access;
 mod account;
-mod api;
 mod apply;
 mod audit;
-mod backup;
 mod block;
 mod check_config;
 mod cluster;
 mod completions;
-mod confirm;
 mod credential_provider;
 mod data_dir;
 mod dev;
 mod documents;
 mod drill;
 mod edit;
+mod export;
 mod exposure;
 mod follow;
 mod fsck;
@@ -32,7 +30,7 @@ mod habits;
 mod help;
 mod hook;
 mod image_names;
-mod input;
+mod import;
 mod inspect;
 #[cfg(test)]
 mod json_tests;
@@ -41,15 +39,12 @@ mod lockout;
 mod login;
 mod node;
 mod node_setup;
-mod output;
-mod password;
+mod options;
 mod policy;
 mod preview;
-mod progress;
 mod promote;
 #[cfg(test)]
 mod reference_tests;
-mod remembered;
 mod reporter;
 mod repository;
 mod reset_time;
@@ -77,8 +72,9 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use self::input::EXIT_USAGE;
-use self::output::{complain, complain_of};
+use crate::client::api;
+use crate::terminal::input::EXIT_USAGE;
+use crate::terminal::output::{self, complain, complain_of};
 use crate::values::{pem, url};
 
 /// The exit status if there is no answer, so that scripts can tell that from "no". `export` uses 3.
@@ -119,14 +115,14 @@ enum Command {
     /// Example: `flotilla status --wait 2m`
     Status(status::Status),
     Drill(drill::Drill),
-    Export(backup::Export),
+    Export(export::ExportArguments),
     Fsck(fsck::Fsck),
-    Import(backup::Import),
+    Import(import::ImportArguments),
     #[command(subcommand)]
     Gc(gc::Gc),
     #[command(subcommand)]
     Node(node::NodeCommand),
-    NodeSetup(node_setup::NodeSetup),
+    NodeSetup(node_setup::NodeSetupArguments),
     CredentialProvider(credential_provider::CredentialProvider),
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
@@ -177,7 +173,7 @@ pub(crate) fn run() -> ExitCode {
     let program = help::grouped(help::with_verbs(program));
     let arguments = program.try_get_matches_from(words).unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
-    if let Err(error) = password::complete_login(&arguments) {
+    if let Err(error) = options::complete_login(&arguments) {
         complain_of(&error);
         return ExitCode::from(EXIT_USAGE);
     }

@@ -7,14 +7,15 @@ use anyhow::{Context as _, ensure};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
-use super::api::{self, Node};
-use super::confirm::NoQuestion;
 use super::data_dir::AtNextStart;
-use super::output::{Format, say, table};
+use super::options::Format;
+use super::options::NoQuestion;
 use crate::api::nodes::Removed;
 use crate::api::status::{ClusterStatus, Verdict};
+use crate::client::api::{self, Node};
 use crate::node::cluster::recovery::StartRequest;
 use crate::node::health::members::NodeStatus;
+use crate::terminal::output::{say, table};
 
 /// How often to check the progress of a drain.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

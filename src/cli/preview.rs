@@ -6,11 +6,12 @@ use flotilla_raft::{DocumentName, RepositoryName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 
-use super::api::{self, Node};
-use super::output::complain;
 use crate::api::deletions::DeletionPreview;
 use crate::api::documents::{ChangedDocument, DocumentChanges};
+use crate::client::api::{self, Node};
+use crate::client::documents::tell_warnings;
 use crate::registry::maintenance::PlannedDeletion;
+use crate::terminal::output::complain;
 
 /// The most rights that are printed.
 const RIGHTS_MAX: usize = 30;
@@ -72,13 +73,6 @@ impl ShownPreview {
 pub(super) fn tell_effects(mut changes: Vec<ChangedDocument>) {
     ShownPreview::of(&changes).remove_from(&mut changes);
     changes.iter().for_each(tell_warnings);
-}
-
-/// Prints the warnings about a document.
-pub(super) fn tell_warnings(ChangedDocument { document, warnings, .. }: &ChangedDocument) {
-    for warning in warnings {
-        complain(format_args!("warning: {document}: {}", warning.trim_start_matches(&format!("{document}: "))));
-    }
 }
 
 /// Prints the notes about a document.

@@ -4,14 +4,15 @@ use std::process::ExitCode;
 
 use reqwest::Method;
 
-use super::api::accepted;
-use super::api::{self, Query};
-use super::confirm::NoQuestion;
 use super::image_names;
-use super::input::EXIT_USAGE;
-use super::output::{complain, counted};
+use super::options::NoQuestion;
+use super::options::Query;
 use crate::api::promotions::{Promoted, PromotedImage, Promotion, Promotions};
+use crate::client::api;
+use crate::client::api::accepted;
 use crate::registry::image::{ImageName, ShortDigest};
+use crate::terminal::input::EXIT_USAGE;
+use crate::terminal::output::{complain, counted};
 use crate::values::name;
 
 /// Copy images to other repositories, with all platforms, signatures and reports.

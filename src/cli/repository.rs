@@ -11,17 +11,18 @@ use flotilla_raft::rules::{GlobMatcher, glob};
 use reqwest::Method;
 use serde_json::json;
 
-use super::api::{self, Node, Query};
-use super::confirm::Consent;
 use super::image_names::{self};
-use super::output::{complain, counted, prompt, say_answer, say_empty, table, time};
+use super::options::Consent;
+use super::options::Query;
 use super::preview::warn_of_deletions;
 use super::{tag, undo, unused};
 use crate::api::follows::FollowList;
 use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
 use crate::api::undo::{DeletedRepositories, RestorableRepository};
+use crate::client::api::{self, Node};
 use crate::registry::image::ImageName;
 use crate::registry::maintenance::PlannedDeletion;
+use crate::terminal::output::{complain, counted, prompt, say_answer, say_empty, table, time};
 use crate::values::timestamp::whole_days;
 
 const DELETED: &str = "/api/v1/deleted-repositories";

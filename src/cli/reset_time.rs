@@ -2,10 +2,12 @@
 
 use reqwest::Method;
 
-use super::api::{LONG_TIMEOUT, Query};
-use super::confirm::{self, Consent};
-use super::output::{complain, time};
+use super::options::Consent;
+use super::options::Query;
 use crate::api::time::TimeReset;
+use crate::client::api::LONG_TIMEOUT;
+use crate::terminal::confirm;
+use crate::terminal::output::{complain, time};
 use crate::values::timestamp::{now, rfc3339};
 
 /// Set the registry's time back, after the nodes have run with a date in the future.

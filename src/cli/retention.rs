@@ -8,15 +8,16 @@ use bytesize::ByteSize;
 use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, StatusCode};
 
-use super::api::{self, Node, Query};
-use super::confirm::NoQuestion;
-use super::gc::paused;
-use super::output::{complain, counted, progress, say, table, time};
+use super::options::NoQuestion;
+use super::options::Query;
 use super::teams::{self, TeamOwner};
 use crate::api::retention::{RetentionCoverage, RetentionPlan, RetentionReport};
+use crate::client::api::{self, Node};
 use crate::documents::delegation::{has_teams, is_retention};
 use crate::documents::teams::{Paths, Teams};
 use crate::documents::{files, parse_stored};
+use crate::terminal::deletions::{plan, rest, tags_and_scans, why_tags_stay};
+use crate::terminal::output::{complain, counted, progress, say, table, time};
 use crate::values::text;
 
 const PLAN: &str = "/api/v1/retention/plan";
@@ -193,25 +194,6 @@ pub(super) async fn warn_of_deletions(node: &Node) {
     }
 }
 
-/// Names what the rules in force will delete, after an import.
-pub(super) async fn name_deletions(node: &Node) {
-    match node.get::<RetentionPlan>(PLAN).await {
-        Ok((RetentionPlan { total: 0, untagged_total: 0, .. }, _)) => {}
-        Ok((found, _)) => {
-            let untagged = counted(found.untagged_total, "image");
-            complain(format_args!(
-                "warning: the active rules will delete {}, and {untagged} without a tag",
-                counted(found.total, "tag")
-            ));
-            let listed = if found.total > 0 { plan(&found) } else { rest(&found) };
-            listed.trim_start_matches('\n').lines().for_each(progress);
-        }
-        Err(error) => complain(format_args!(
-            "note: cannot tell what retention will delete, so check `flotilla retention plan`: {error:#}"
-        )),
-    }
-}
-
 fn report(report: &RetentionReport) -> String {
     let tags = counted(report.deleted, "tag");
     match (report.deleted_scans, report.coverage) {
@@ -221,32 +203,6 @@ fn report(report: &RetentionReport) -> String {
     }
 }
 
-/// Why the rules delete no tag.
-fn why_tags_stay(coverage: RetentionCoverage) -> String {
-    let repositories = match coverage.repositories {
-        0 if coverage.rules == 0 => {
-            return "There is no retention rule for tags, so all stay. `flotilla retention plan -f FILE` tries rules \
-                    without applying them."
-                .to_owned();
-        }
-        0 => {
-            return "The rules match no repository yet, so there is nothing to delete. If you expected one: `ci` is one \
-                    repository, `ci/**` is all below it, and those that follow another site do not count."
-                .to_owned();
-        }
-        1 => "1 repository".to_owned(),
-        count => format!("{count} repositories"),
-    };
-    format!(
-        "The rules match {repositories}, where each tag is kept by a `keep_` field, or is immutable, blocked or in use. A \
-         new `keep_pulled` keeps all tags until its time has passed once."
-    )
-}
-
-fn plan(plan: &RetentionPlan) -> String {
-    [tags_and_scans(plan), rest(plan)].concat()
-}
-
 /// The plan says when the rules delete by themselves, but a run does not wait for that.
 fn dry_run(found: &RetentionPlan) -> String {
     let mut text = plan(found);
@@ -254,79 +210,4 @@ fn dry_run(found: &RetentionPlan) -> String {
         text.push_str("\nWithout --dry-run, this command deletes these tags at once.");
     }
     text
-}
-
-/// What follows the tags of a plan.
-fn rest(plan: &RetentionPlan) -> String {
-    let mut pause = plan.pause.as_ref().map(|pause| format!("\n{}", paused(pause))).unwrap_or_default();
-    if !plan.silent_clusters.is_empty() {
-        let silent = plan.silent_clusters.join(", ");
-        pause.push_str(&format!("\nRetention is paused until these clusters report: {silent}."));
-    }
-    if plan.untagged_total == 0 {
-        return pause;
-    }
-    let mut table = table(["repository", "image without a tag", "since", "deleted after"]);
-    for one in &plan.untagged {
-        table.add_row([&one.repository, &one.digest, &one.untagged_since, &one.due_at]);
-    }
-    let more = if plan.untagged_total > plan.untagged.len() as u64 { "\n… and more" } else { "" };
-    format!("\n\n{}{more}{pause}", table.trim_fmt())
-}
-
-fn tags_and_scans(plan: &RetentionPlan) -> String {
-    let least = if plan.has_unread_scans { "At least " } else { "" };
-    let scans = format!("{least}{} would be deleted; --json lists them.", counted(plan.scans_total, "old scan"));
-    match (plan.total, plan.scans_total) {
-        (_, 0) if !plan.has_unread_scans => tags(plan),
-        (0, _) => format!("No retention rule deletes a tag now. {scans}"),
-        _ => format!("{} {scans}", tags(plan)),
-    }
-}
-
-fn tags(plan: &RetentionPlan) -> String {
-    if plan.total == 0 {
-        return no_tags(plan);
-    }
-    let mut table = table(["repository", "tag", "digest", "last moved", "reason"]);
-    for one in &plan.tags {
-        table.add_row([&one.repository, &one.tag, &one.digest, &one.moved_at, &one.reason]);
-    }
-    let more = if plan.total > plan.tags.len() as u64 { "\n… and more" } else { "" };
-    let tags = counted(plan.total, "tag");
-    let size = ByteSize(plan.frees_bytes);
-    let start =
-        plan.deletes_from.as_ref().map_or_else(String::new, |from| format!(" Deletion begins at {}.", time(from)));
-    format!("{}{more}\n{tags} would be deleted. That frees up to {size}.{start}", table.trim_fmt())
-}
-
-fn no_tags(plan: &RetentionPlan) -> String {
-    let Some(coverage) = plan.coverage else {
-        return "No retention rule deletes a tag now. If you expected some, check `keep_for`, and the patterns: `ci` is one \
-                repository, and `ci/**` all below it."
-            .to_owned();
-    };
-    let mut text = format!("No tag would be deleted now. {}", why_tags_stay(coverage));
-    if coverage.rules > 0
-        && let Some(from) = &plan.deletes_from
-    {
-        text.push_str(&format!("\nThe rules are new, and delete nothing by themselves before {}.", time(from)));
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::gc::DeletionPause;
-
-    #[test]
-    fn an_empty_plan_mentions_a_pause_and_guesses_no_reason_for_an_earlier_release() {
-        let earlier = plan(&RetentionPlan::default());
-        assert!(earlier.starts_with("No retention rule deletes a tag now") && !earlier.contains("paused"), "{earlier}");
-        for (until, wanted) in [(Some("T".to_owned()), "paused until T"), (None, "dates in the future")] {
-            let said = plan(&RetentionPlan { pause: Some(DeletionPause { until }), ..RetentionPlan::default() });
-            assert!(said.contains(wanted), "{said}");
-        }
-    }
 }

@@ -5,13 +5,14 @@ use std::process::ExitCode;
 
 use reqwest::{Method, StatusCode};
 
-use super::api::{self, Query};
-use super::input::success_if_complete;
-use super::output::{complain, table};
+use super::options::Query;
 use super::{exposure, reporter};
 use crate::admission::workloads::{RunningImage, RunningImages};
 use crate::api::running::WantedImage;
+use crate::client::api;
 use crate::documents::image_reference::ImageReference;
+use crate::terminal::input::success_if_complete;
+use crate::terminal::output::{complain, table};
 use crate::trust::scans::Question;
 use crate::values::registry_host::registry_of;
 

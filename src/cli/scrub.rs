@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use bytesize::ByteSize;
 use reqwest::Method;
 
-use super::api::{self, Query};
-use super::output::table;
+use super::options::Query;
 use crate::api::scrub::Scrubs;
+use crate::client::api;
 use crate::registry::maintenance::NodeScrub;
+use crate::terminal::output::table;
 
 /// Show how far the nodes have verified their files, or verify them now
 #[derive(Debug, clap::Subcommand)]

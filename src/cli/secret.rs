@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use rustix::fs::{FileType, Mode};
 
-use super::api::{ConfiguredNode, SECRET_FILE};
-use super::output::say_lines;
+use crate::client::api::{ConfiguredNode, SECRET_FILE};
 use crate::peers::secret;
+use crate::terminal::output::say_lines;
 
 /// Create a cluster secret, which the nodes use to trust each other.
 #[derive(Debug, clap::Subcommand)]

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::input;
 use crate::process::config::Flags;
 use crate::process::log;
 use crate::server::lifecycle;
+use crate::terminal::input;
 
 /// How long a node that has stopped waits for its threads. One that looks up a name may hang for a minute if DNS is down.
 const THREADS_END_WITHIN: Duration = Duration::from_secs(2);

@@ -3,13 +3,14 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use super::api::{self, Failure, Query};
-use super::input::duration;
-use super::output::{complain, table};
+use super::options::Query;
 use crate::api::status::{ClusterStatus, Verdict};
+use crate::client::api::{self, Failure};
 use crate::node::health::members::{NodeFitness, NodeStatus, Role};
 use crate::node::health::tasks::TaskStatus;
 use crate::process::problems::Problem;
+use crate::terminal::input::duration;
+use crate::terminal::output::{complain, table};
 
 /// Exit status if no node answered.
 const EXIT_NO_ANSWER: u8 = 2;

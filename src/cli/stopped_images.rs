@@ -3,11 +3,11 @@
 use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
-use super::api::{self, Node};
-use super::output::complain;
 use crate::admission::workloads::StoppedImage;
 use crate::api::running::StoppedImages;
+use crate::client::api::{self, Node};
 use crate::documents::{join, parse_stored};
+use crate::terminal::output::complain;
 
 /// Whether a change of this document can stop an image.
 pub(super) fn decides_on_pods(name: &DocumentName) -> bool {

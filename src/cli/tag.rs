@@ -8,8 +8,8 @@ mod name;
 
 use std::process::ExitCode;
 
-use super::api;
 use super::tag_list::List;
+use crate::client::api;
 use change::Move;
 use delete::DeleteTags;
 use history::{History, Rollback};

@@ -7,11 +7,12 @@ use flotilla_raft::RepositoryName;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::api::Node;
 use super::image_names;
-use super::output::{Format, say, say_empty, table};
+use super::options::Format;
 use crate::api::inspection::{DescribedTag, DescribedTags};
+use crate::client::api::Node;
 use crate::registry::image::{ImageName, ShortDigest};
+use crate::terminal::output::{say, say_empty, table};
 use crate::values::version::Version;
 
 /// Print the tags of a repository, one per line

@@ -5,8 +5,8 @@ use anyhow::bail;
 use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
-use super::api::{self, Node};
 use crate::api::account::{OwnedTeam, Profile};
+use crate::client::api::{self, Node};
 use crate::documents::access::AccessRules;
 use crate::documents::source::source_in;
 use crate::documents::teams::Teams;

@@ -4,10 +4,11 @@ use anyhow::{Context as _, bail};
 use bytesize::ByteSize;
 use reqwest::Method;
 
-use super::api::{LONG_TIMEOUT, Query};
-use super::output::{counted, say_empty, say_json, table};
+use super::options::Query;
+use crate::client::api::LONG_TIMEOUT;
 use crate::registry::image::ShortDigest;
 use crate::registry::maintenance::{UnusedImages, UnusedList};
+use crate::terminal::output::{counted, say_empty, say_json, table};
 
 /// Prints the unused images in the repositories that match a pattern.
 ///

@@ -8,9 +8,9 @@ use futures::StreamExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 
-use super::api::{self, Failure, Node};
-use super::output::{complain, output_closed, say_json};
+use crate::client::api::{self, Failure, Node};
 use crate::events::watch::event::Event;
+use crate::terminal::output::{complain, output_closed, say_json};
 
 /// A node sends something at least every 15 seconds. After this time without data, the connection is considered lost.
 const SILENCE: Duration = Duration::from_secs(45);

@@ -2,7 +2,7 @@
 //!
 //! Pods, upstreams, manifests and clients choose parts of what people read. With control characters, they could hide or
 //! forge lines, and with the marks for right-to-left text, reorder them. So these are escaped where text leaves the
-//! program: in `cli/output.rs`, the log, Events, the audit log, errors for clients, answers of the webhooks, and
+//! program: in `terminal/output.rs`, the log, Events, the audit log, errors for clients, answers of the webhooks, and
 //! pages.
 //!
 //! The escapes are those of JSON, so a JSON text means the same afterwards. Escaping twice changes nothing.

@@ -16,8 +16,11 @@ const SOURCES: [&str; 8] =
     ["src", "gate/src", "raft/src", "storage/src", "client/src", "chaos-tests/src", "simulation/src", "benches/src"];
 
 /// The folders of `src/`. Each only uses those that follow it.
-const FOLDERS: [&str; 19] = [
+const FOLDERS: [&str; 22] = [
     "cli",
+    "tools",
+    "client",
+    "terminal",
     "server",
     "pages",
     "api",
@@ -194,6 +197,16 @@ fn each_folder_only_uses_those_below_it() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn tools_and_their_client_define_no_arguments() -> Result<()> {
+    for (module, code) in modules("src")? {
+        let is_below_cli = ["tools", "client", "terminal"].contains(&module[0].as_str());
+        let has_arguments = code.contains("#[arg(") || code.contains("#[command(");
+        ensure!(!is_below_cli || !has_arguments, "move the arguments of src/{} to src/cli", module.join("/"));
+    }
+    Ok(())
+}
+
 /// The test for circles lets a module use what its own folder defines. These modules lie below the rest of their folder.
 #[test]
 fn some_modules_do_not_use_their_own_folder() -> Result<()> {
@@ -334,7 +347,7 @@ fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() ->
 fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
     // The records of the audit log, the output of the drill's own command, the mode of a secret's file, one fixed
     // sentence, and the log.
-    let accepted = ["access/audit/writer", "cli/drill/run", "cli/output", "cli/secret", "lib", "process/log"];
+    let accepted = ["access/audit/writer", "cli/secret", "lib", "process/log", "terminal/output", "tools/drill/run"];
     let prints = |code: &str| {
         let code = code.replace("().is_terminal()", "");
         ["print!(", "println!(", "io::stdout()", "io::stderr()", "(stdout()", "(stderr()", "comfy_table"]
@@ -343,7 +356,7 @@ fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
     };
     let modules = modules("src")?;
     let found: Vec<_> = modules.iter().filter(|(_, code)| prints(code)).map(|(module, _)| module.join("/")).collect();
-    ensure!(found == accepted, "print with src/cli/output.rs instead: {found:?}");
+    ensure!(found == accepted, "print with src/terminal/output.rs instead: {found:?}");
     let is_cut = |line: &&str| (line.contains("say(") || line.contains("complain(")) && line.contains("\\n");
     let cut: Vec<_> = modules.values().flat_map(|code| code.lines()).filter(is_cut).collect();
     ensure!(cut.is_empty(), "these functions print one line, and would escape the line end: {cut:?}");

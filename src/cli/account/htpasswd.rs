@@ -9,12 +9,13 @@ use serde_json::json;
 
 use super::{if_not_admin, name, send_accounts};
 use crate::api::documents::{DocumentChanges, DocumentResult, DocumentVersions};
-use crate::cli::api::Query;
-use crate::cli::output::complain;
-use crate::cli::preview::{tell_notes, tell_warnings};
+use crate::cli::options::Query;
+use crate::cli::preview::tell_notes;
 use crate::cli::teams::TeamOwner;
+use crate::client::documents::tell_warnings;
 use crate::documents::account::{User, is_bcrypt, is_name, user_name};
 use crate::documents::join;
+use crate::terminal::output::complain;
 use crate::values::{path, text};
 
 /// Create users from an htpasswd file of distribution or zot. They keep their passwords.

@@ -9,10 +9,11 @@ use crate::api::account::{AccountChanged, OwnRevocation, Profile, Revocation};
 use crate::api::audit::AuditRecords;
 use crate::api::documents::unconfirmed::follower_warning;
 use crate::api::follows::FollowList;
-use crate::cli::api::{self, Node, Query};
-use crate::cli::confirm::NoQuestion;
-use crate::cli::output::complain;
+use crate::cli::options::NoQuestion;
+use crate::cli::options::Query;
+use crate::client::api::{self, Node};
 use crate::documents::account::is_name;
+use crate::terminal::output::complain;
 
 /// How far back the audit log is searched for a user of an issuer.
 const SEARCHED_DAYS: u32 = 30;

@@ -12,14 +12,16 @@ use serde_json::json;
 use super::{AccountExists, GroupChange, create, current, name, replace, show_groups};
 use crate::access::token::new_robot_token;
 use crate::api::documents::DocumentVersions;
-use crate::cli::api::{self, Node, Query, if_not_admin};
-use crate::cli::confirm::NoQuestion;
-use crate::cli::documents::text_at;
-use crate::cli::output::{complain, progress, say_empty, table, time};
-use crate::cli::preview::{tell_effects, tell_notes, tell_warnings};
+use crate::cli::options::NoQuestion;
+use crate::cli::options::Query;
+use crate::cli::preview::{tell_effects, tell_notes};
 use crate::cli::teams::{self, TeamOwner};
+use crate::client::api::{self, Node, if_not_admin};
+use crate::client::documents::tell_warnings;
+use crate::client::documents::text_at;
 use crate::documents::access::AccessRules;
 use crate::documents::account::{Robot, RobotToken};
+use crate::terminal::output::{complain, progress, say_empty, table, time};
 use crate::values::timestamp::{self, now, rfc3339};
 
 /// Manage robots, their groups and tokens
@@ -243,7 +245,7 @@ impl Token {
 impl Lifetime {
     fn parse(text: &str) -> Result<Self, &'static str> {
         let years = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-        match crate::cli::input::duration(text) {
+        match crate::terminal::input::duration(text) {
             Ok(duration) if !duration.is_zero() && duration <= years => Ok(Self::For(duration)),
             _ if text == "never" => Ok(Self::Forever),
             _ => Err("expected a duration such as 90d, at most ten years, or never"),

@@ -6,10 +6,10 @@ use std::time::Duration;
 use flotilla_raft::names::SCANS;
 
 use crate::api::follows::FollowList;
-use crate::cli::output::{counted, table, time};
 use crate::registry::image::ShortDigest;
 use crate::registry::other_clusters::followers::FollowerStatus;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
+use crate::terminal::output::{counted, table, time};
 use crate::values::timestamp::duration;
 
 pub(super) const NO_DOCUMENT: &str =

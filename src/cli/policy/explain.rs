@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use reqwest::Method;
 
 use crate::admission::explain::{DemandExplanation, Explanation, SignatureExplanation};
-use crate::cli::api::Query;
 use crate::cli::image_names;
+use crate::cli::options::Query;
 use crate::documents::image_reference::without_scheme;
 use crate::values::escape;
 use crate::values::name::looks_like_host;

@@ -3,12 +3,12 @@
 use flotilla_raft::DocumentKind;
 
 use crate::api::documents::DocumentVersions;
-use crate::cli::api::Query;
-use crate::cli::documents::text_at;
 use crate::cli::kinds;
-use crate::cli::output::{say_empty, table};
+use crate::cli::options::Query;
 use crate::cli::teams::TeamOwner;
+use crate::client::documents::text_at;
 use crate::documents::policy::Policy;
+use crate::terminal::output::{say_empty, table};
 
 /// Prints the policies. The JSON is that of `flotilla history --kind policy`.
 pub(super) async fn print(query: &Query) -> anyhow::Result<()> {

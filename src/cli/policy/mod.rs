@@ -7,7 +7,8 @@ mod webhooks;
 
 use std::process::ExitCode;
 
-use crate::cli::api::{self, Query};
+use super::options::Query;
+use crate::client::api;
 
 /// Explain and test image policies. Use `flotilla apply` to apply them.
 #[derive(Debug, clap::Subcommand)]

@@ -8,7 +8,8 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 
 use crate::admission::cases::{Case, RESPONSE};
-use crate::cli::output::{Format, say, say_lines};
+use crate::cli::options::Format;
+use crate::terminal::output::{say, say_lines};
 
 /// Run test cases: directories with policy.yaml, state.txt, request.json and the expected response.json. Needs no node.
 ///

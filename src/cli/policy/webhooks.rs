@@ -7,11 +7,12 @@ use reqwest::Url;
 
 use crate::admission::configuration::{Target, configurations};
 use crate::api::admission::WebhookKey;
-use crate::cli::api::Node;
 use crate::cli::documents::texts;
-use crate::cli::output::{Format, say_lines};
+use crate::cli::options::Format;
+use crate::client::api::Node;
 use crate::documents::settings::Settings;
 use crate::documents::yaml;
+use crate::terminal::output::say_lines;
 use crate::values::pem;
 
 /// Print the webhook configurations, for `kubectl apply -f -`.

@@ -11,10 +11,10 @@ use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder};
 
 use crate::api::documents::DocumentVersions;
-use crate::cli::api::Node;
-use crate::cli::documents::text_at;
-use crate::cli::output::say;
+use crate::client::api::Node;
+use crate::client::documents::text_at;
 use crate::documents::scanner::ScannerKeys;
+use crate::terminal::output::say;
 use crate::trust::scanning::key::ScannerKey;
 use crate::values::path;
 

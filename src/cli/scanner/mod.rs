@@ -1,22 +1,15 @@
-//! `flotilla scanner`: scans images with Trivy, and signs the results (ADR 0038).
-//!
-//! [`run`] has the key and talks to the registry. [`trivy`] is another process, which has neither, and reads the images.
-//! They only share a [`socket`].
+//! `flotilla scanner`: starts the scanner, manages its key, and asks for its results.
 
-mod backlog;
-mod connection;
 mod keys;
+mod processes;
 mod results;
-mod run;
-mod scan;
-mod socket;
-mod trivy;
 
 pub(super) use keys::registered;
 
 use std::process::ExitCode;
 
-use super::api::{self, Query};
+use super::options::Query;
+use crate::client::api;
 
 /// Scan images for vulnerabilities with Trivy
 #[derive(Debug, clap::Subcommand)]
@@ -28,8 +21,8 @@ pub(super) enum ScannerCommand {
     Wait(results::WaitForScan),
     Init(keys::InitScanner),
     RetireKey(keys::RetireKey),
-    Run(run::RunScanner),
-    Trivy(trivy::ServeTrivy),
+    Run(processes::RunScanner),
+    Trivy(processes::RunTrivy),
 }
 
 impl ScannerCommand {

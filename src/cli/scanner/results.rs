@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 use crate::admission::scan_verdict::ScanVerdict;
 use crate::api::scanner::ScannerStatus;
-use crate::cli::api::{self, Failure, Query};
-use crate::cli::output::{counted, progress, table};
+use crate::cli::options::Query;
+use crate::client::api::{self, Failure};
+use crate::terminal::output::{counted, progress, table};
 use crate::values::{duration, escape, timestamp};
 
 /// Wait for the scan of an image, and print the verdict of the policies that require one.

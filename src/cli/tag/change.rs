@@ -11,14 +11,15 @@ use reqwest::Method;
 use super::name::{TagArgument, TagName};
 use crate::api::image_names::unknown_host;
 use crate::api::transaction::{Change as TagChange, TagsChanged, Transaction};
-use crate::cli::api::Node;
-use crate::cli::confirm::{self, Consent};
 use crate::cli::image_names::{self, has_host};
-use crate::cli::input;
-use crate::cli::output::Format;
+use crate::cli::options::Consent;
+use crate::cli::options::Format;
 use crate::cli::preview::warn_of_deletions;
+use crate::client::api::Node;
 use crate::registry::image::{ImageName, Pointer};
 use crate::registry::maintenance::PlannedDeletion;
+use crate::terminal::confirm;
+use crate::terminal::input;
 
 /// Change several tags at once: all of them or none
 ///

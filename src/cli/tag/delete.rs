@@ -13,14 +13,16 @@ use super::change::{self, Change};
 use super::dry_run::{check_changeable, check_deletion};
 use super::name::TagArgument;
 use crate::api::images::{Images, ListedContent, TagOfImage};
-use crate::cli::api::{LONG_TIMEOUT, Node};
-use crate::cli::confirm::{self, Consent};
 use crate::cli::image_names;
-use crate::cli::output::{Format, complain, counted, say};
+use crate::cli::options::Consent;
+use crate::cli::options::Format;
 use crate::cli::preview::warn_of_deletions;
+use crate::client::api::{LONG_TIMEOUT, Node};
 use crate::registry::image::ImageName;
 use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::oci::manifests::PLATFORMS_KEPT;
+use crate::terminal::confirm;
+use crate::terminal::output::{complain, counted, say};
 use crate::trust::inspection::Inspection;
 
 /// How many tags of an image are named. The JSON output has all.

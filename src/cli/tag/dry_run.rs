@@ -9,7 +9,7 @@ use reqwest::Method;
 use super::change;
 use super::name::TagName;
 use crate::api::transaction::{Change as TagChange, Transaction};
-use crate::cli::api::Node;
+use crate::client::api::Node;
 
 /// How many tags one dry run checks.
 const CHECKED_TOGETHER: usize = 500;

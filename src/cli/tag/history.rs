@@ -10,11 +10,13 @@ use super::dry_run::{check_changeable, check_move};
 use super::name::{TagArgument, TagName};
 use crate::api::images::ListedContent;
 use crate::api::tags::{Rollback as RollbackTo, RolledBack, TagHistory, TagVersion};
-use crate::cli::api::{Node, Query};
-use crate::cli::confirm::NoQuestion;
 use crate::cli::image_names::if_unknown_host;
-use crate::cli::input;
-use crate::cli::output::{Format, complain, table};
+use crate::cli::options::Format;
+use crate::cli::options::NoQuestion;
+use crate::cli::options::Query;
+use crate::client::api::Node;
+use crate::terminal::input;
+use crate::terminal::output::{complain, table};
 
 /// Print the history of a tag, newest first
 ///

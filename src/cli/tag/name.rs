@@ -6,8 +6,8 @@ use std::str::FromStr;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 
-use crate::cli::api::Node;
 use crate::cli::image_names;
+use crate::client::api::Node;
 use crate::registry::image::{ImageName, Pointer};
 
 /// A tag as it was typed: perhaps after a host, and before a digest.

@@ -10,14 +10,18 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use reqwest::{Method, RequestBuilder};
 
-use super::api::{self, Failure, Node, Query};
-use super::confirm::{self, Consent};
+use super::block;
 use super::documents::tell_changes;
-use super::output::{Format, complain, counted, say, say_answer, time};
-use super::{block, input};
+use super::options::Consent;
+use super::options::Format;
+use super::options::Query;
 use crate::api::undo::UndoRequest;
+use crate::client::api::{self, Failure, Node};
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::registry::undo::{PushedKind, Reversal, UndoReport};
+use crate::terminal::confirm;
+use crate::terminal::input;
+use crate::terminal::output::{complain, counted, say, say_answer, time};
 use crate::values::escape;
 
 /// Take back what one account did: its tags, deletions and signatures.

@@ -2,9 +2,9 @@
 
 use flotilla_storage::Digest;
 
-use crate::cli::output::{counted, table};
 use crate::registry::image::ShortDigest;
 use crate::registry::undo::{PushedKind, PushedManifest, UndoReport};
+use crate::terminal::output::{counted, table};
 
 /// The most rows in a list of changes, and in one of things that a person has to look at.
 const CHANGES_MAX: usize = 30;

@@ -1,0 +1,153 @@
+//! The arguments of `flotilla export` and its subcommands.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+
+use super::options::{Format, NoQuestion};
+use crate::client::api::{self, Node};
+use crate::terminal::input;
+use crate::tools::backup::{self, Export};
+
+/// Back up all images at one revision to a directory or an S3 bucket, for disaster recovery
+///
+/// Only images that you may pull are exported. Pushes continue in the meantime. A later export to
+/// the same archive only writes what is new, and an interrupted one continues. The archive is an
+/// OCI image layout, so other tools can read it:
+///
+///   skopeo copy oci:ARCHIVE:team/app:v1 docker://…
+///
+/// For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, unless it is Amazon's,
+/// AWS_ENDPOINT_URL.
+///
+/// Exit status: 0 if the export is complete, 3 if images are lost or withheld or there is no quorum, 1 or 4 if it failed.
+///
+/// Example: `flotilla export --everything /mnt/backup`
+#[derive(Debug, clap::Args)]
+#[command(verbatim_doc_comment, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(super) struct ExportArguments {
+    #[command(subcommand)]
+    command: Option<ExportCommand>,
+
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(value_name = "ARCHIVE", required = true)]
+    archive: Option<String>,
+
+    /// Leave out blobs and manifests that already existed at this revision, for a site that has them
+    #[arg(long = "after", value_name = "REVISION", value_parser = input::revision)]
+    since: Option<u64>,
+
+    /// Only include repositories that match this glob, such as team/**
+    #[arg(long, value_name = "GLOB", default_value = "**", value_parser = input::repositories)]
+    repository: String,
+
+    /// Include users with the hashes of their passwords, access rules, policies and settings
+    #[arg(long)]
+    everything: bool,
+
+    /// After the export, delete all but the newest COUNT exports, and the blobs that only the others need. An incomplete
+    /// export never takes the place of a complete one
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+
+    #[command(flatten)]
+    format: Format,
+
+    #[command(flatten)]
+    node: Node,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ExportCommand {
+    List(ListExports),
+    Prune(Prune),
+    Verify(Verify),
+}
+
+/// Print the exports in an archive, newest first. `flotilla import --revision` restores one of them.
+///
+/// Example: `flotilla export list /mnt/backup`
+#[derive(Debug, clap::Args)]
+struct ListExports {
+    /// A directory, or s3://BUCKET/PREFIX
+    archive: String,
+
+    #[command(flatten)]
+    format: Format,
+}
+
+/// Delete old exports, and the blobs that only they need.
+///
+/// An incomplete export never takes the place of a complete one. Blobs are kept for at least seven days. Do not run this during an export.
+///
+/// Example: `flotilla export prune /mnt/backup --keep 14 --dry-run`
+#[derive(Debug, clap::Args)]
+struct Prune {
+    /// A directory, or s3://BUCKET/PREFIX
+    archive: String,
+
+    /// How many of the newest exports to keep. Exports made with different --repository options are counted separately
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(required_unless_present = "delete_branch")]
+    keep: Option<u32>,
+
+    /// Delete all exports of an earlier cluster or history instead. `flotilla export list` prints the branches
+    #[arg(long, value_name = "BRANCH", conflicts_with = "keep")]
+    delete_branch: Option<String>,
+
+    /// Only show what would be deleted
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    _yes: NoQuestion,
+
+    #[command(flatten)]
+    format: Format,
+}
+
+/// Compare all blobs and indexes in an archive with their digests, and find missing ones.
+///
+/// Exit status: 0 if everything is intact, 1 if something is damaged or missing.
+///
+/// Example: `flotilla export verify /mnt/backup`
+#[derive(Debug, clap::Args)]
+struct Verify {
+    /// A directory, or s3://BUCKET/PREFIX
+    archive: String,
+
+    #[command(flatten)]
+    format: Format,
+}
+
+impl ExportArguments {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        if let Some(command) = self.command {
+            return api::run(command.run());
+        }
+        let export = Export {
+            archive: self.archive.context("name an archive")?,
+            since: self.since,
+            repository: self.repository,
+            everything: self.everything,
+            keep: self.keep,
+            json: self.format.is_json(),
+            node: self.node,
+        };
+        api::run(export.run())
+    }
+}
+
+impl ExportCommand {
+    async fn run(self) -> anyhow::Result<ExitCode> {
+        match self {
+            Self::List(list) => backup::print_exports(&list.archive, list.format.is_json()).await?,
+            Self::Prune(Prune { archive, keep, delete_branch, dry_run, format, .. }) => {
+                format
+                    .report(&backup::prune_at(&archive, delete_branch.as_deref(), keep.unwrap_or(0), dry_run).await?)?;
+            }
+            Self::Verify(verify) => return backup::verify(&verify.archive, verify.format.is_json()).await,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}

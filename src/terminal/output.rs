@@ -1,0 +1,208 @@
+//! What commands print: lines, tables and errors. No other file prints, so that all foreign text is [`escape`]d.
+
+use std::fmt::{self, Display};
+use std::io::{IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use comfy_table::presets;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
+
+use crate::values::url::without_logins;
+use crate::values::{escape, timestamp};
+
+/// Whether standard output is reserved for JSON.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Whether the last line of the terminal is a status line, which must be erased before anything is printed.
+static HAS_STATUS_LINE: Mutex<bool> = Mutex::new(false);
+
+/// Returns to the beginning of the line, and erases it.
+const ERASE_LINE: &str = "\r\x1b[K";
+
+/// From now on, standard output only gets JSON. All text for people goes to standard error.
+pub(crate) fn reserve_for_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
+}
+
+/// Returns `1 manifest` or `2 manifests`.
+pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -> String {
+    format!("{count} {what}{}", if count == N::from(1) { "" } else { "s" })
+}
+
+/// A time in RFC 3339 format as tables show it: in UTC and to the second, so that it is one word and options accept it. Any other
+/// text stays as it is.
+pub(crate) fn time(text: &str) -> String {
+    if timestamp::parse(text).is_some() { format!("{text:.19}Z") } else { text.to_owned() }
+}
+
+/// A table without lines between its cells.
+pub(crate) fn table<const N: usize>(heads: [&str; N]) -> Table {
+    let mut table = comfy_table::Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header(heads);
+    Table(table)
+}
+
+/// A table in which each row is one line. A cell that is a time gets the format of [`time`].
+pub(crate) struct Table(comfy_table::Table);
+
+impl Table {
+    pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item: Display>) {
+        self.0.add_row(cells.into_iter().map(|cell| escape::line(&time(&cell.to_string())).into_owned()));
+    }
+
+    pub(crate) fn add_rows(&mut self, rows: impl Iterator<Item: IntoIterator<Item: Display>>) {
+        rows.for_each(|row| self.add_row(row));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Its text, without spaces at the ends of the lines.
+    pub(crate) fn trim_fmt(&self) -> String {
+        self.0.trim_fmt()
+    }
+}
+
+impl Display for Table {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+/// Prints one line to standard output. Line ends in it are escaped.
+pub(crate) fn say(line: impl Display) {
+    write_out(&escape::line(&line.to_string()));
+}
+
+/// Prints several lines, such as a table. It cannot tell our line ends from foreign ones: prefer [`say`] and [`say_answer`].
+pub(crate) fn say_lines(text: impl Display) {
+    write_out(&escape::lines(&text.to_string()));
+}
+
+/// Prints a document. Files and other programs get its exact bytes.
+pub(crate) fn say_document(text: &str) {
+    if std::io::stdout().is_terminal() { say_lines(text) } else { write_out(text) }
+}
+
+/// Prints the answer of a node as JSON, or as the lines that `text` makes of it. `text` only sees escaped fields.
+pub(crate) fn say_answer<T: Serialize + DeserializeOwned>(
+    answer: &T,
+    as_json: bool,
+    text: impl FnOnce(&T) -> String,
+) -> anyhow::Result<()> {
+    if as_json {
+        return say_json(answer);
+    }
+    say_lines(text(escape::fields(answer)?.as_ref().unwrap_or(answer)));
+    Ok(())
+}
+
+/// Says why a list is empty. That goes to standard error, because a script would take it for an entry.
+pub(crate) fn say_empty(answer: &impl Serialize, as_json: bool, reason: impl Display) -> anyhow::Result<()> {
+    complain(reason);
+    if as_json { say_json(answer) } else { Ok(()) }
+}
+
+/// Prints a value as one line of JSON.
+pub(crate) fn say_json(value: &impl Serialize) -> anyhow::Result<()> {
+    write_stdout(&escape::line(&serde_json::to_string(value)?));
+    Ok(())
+}
+
+fn write_out(text: &str) {
+    if IS_JSON.load(Ordering::Relaxed) { write_stderr(&escape::lines(text)) } else { write_stdout(text) }
+}
+
+/// A closed pipe is ignored, and the command continues. If the text cannot be written for another reason, such as a full
+/// disk, the process exits, because incomplete output must not look complete.
+fn write_stdout(text: &str) {
+    let written = above_status_line(|| writeln!(std::io::stdout(), "{text}").and_then(|()| std::io::stdout().flush()));
+    if let Err(error) = written
+        && error.kind() != std::io::ErrorKind::BrokenPipe
+    {
+        complain(format_args!("cannot write the output: {error}"));
+        std::process::exit(1);
+    }
+}
+
+/// Waits until the reader of standard output has closed it, as after `| head -1`. Waits forever if it is a file or a
+/// terminal.
+pub(crate) async fn output_closed() {
+    // The checked variant would make standard output non-blocking, also for `say`.
+    match std::io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked) {
+        // epoll reports an error for a pipe without a reader, even if nothing is written.
+        Ok(output) => while output.ready(Interest::ERROR).await.is_ok_and(|ready| !ready.is_error()) {},
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// The name under which this program was started, for commands that it suggests.
+pub(crate) fn program() -> String {
+    escape::argument(&std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())).into_owned()
+}
+
+/// A path for a command that is suggested.
+pub(crate) fn path_argument(path: &Path) -> String {
+    escape::argument(&path.to_string_lossy()).into_owned()
+}
+
+/// Prints a warning or a note as one line to standard error, without passwords in URLs.
+pub(crate) fn complain(line: impl Display) {
+    progress(format_args!("flotilla: {}", without_logins(&line.to_string())));
+}
+
+/// Prints why a command has failed. Some errors quote a file or a log. Their further lines are indented, so that none can
+/// pass for a message of its own.
+pub(crate) fn complain_of(error: &anyhow::Error) {
+    let text = format!("{error:#}");
+    let text = without_logins(&text);
+    for (number, line) in text.trim_end().split('\n').enumerate() {
+        progress(format_args!("{}{line}", if number == 0 { "flotilla: " } else { "    " }));
+    }
+}
+
+/// Prints one line to standard error. The command continues even if that is closed.
+pub(crate) fn progress(line: impl Display) {
+    write_stderr(&escape::line(&line.to_string()));
+}
+
+fn write_stderr(text: &str) {
+    let _ = above_status_line(|| writeln!(std::io::stderr(), "{text}"));
+}
+
+/// How many columns a status line may have; `None` unless standard error is a terminal that can redraw one.
+pub(crate) fn status_line_width() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(std::io::stderr()).ok()?;
+    // A terminal without a window has no size. The last column would wrap the line.
+    let width = if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) } - 1;
+    std::env::var_os("TERM").is_none_or(|name| name != "dumb").then_some(width)
+}
+
+/// Replaces the status line at the bottom of the terminal. Any other output erases it.
+pub(crate) fn show_status_line(line: &str) {
+    let mut is_shown = HAS_STATUS_LINE.lock();
+    let _ = std::io::stderr().write_all(format!("{ERASE_LINE}{}", escape::line(line)).as_bytes());
+    *is_shown = true;
+}
+
+/// Erases the status line, if there is one, and keeps it away during `write`.
+pub(crate) fn above_status_line<T>(write: impl FnOnce() -> T) -> T {
+    let mut is_shown = HAS_STATUS_LINE.lock();
+    if std::mem::take(&mut *is_shown) {
+        let _ = write!(std::io::stderr(), "{ERASE_LINE}");
+    }
+    write()
+}
+
+/// Prints a question to standard error, and leaves the cursor after it.
+pub(crate) fn prompt(question: impl Display) {
+    let _ = write!(std::io::stderr(), "{} ", escape::line(&question.to_string()));
+}

@@ -1,0 +1,106 @@
+//! Copies blobs from the registry to an archive.
+
+use std::collections::HashSet;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow};
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use reqwest::{Method, StatusCode};
+
+use crate::client::api::{self, Failure, Node};
+use crate::terminal::output::complain;
+use crate::terminal::progress::{Amount, ProgressBar};
+use crate::tools::backup::listing::AWAY_MAX;
+use crate::tools::backup::store::Archive;
+
+/// How many blobs are copied at a time.
+const COPIES: usize = 8;
+
+/// After this time without data, the connection is considered lost.
+const SILENCE: Duration = Duration::from_secs(60);
+
+/// The result of copying a blob.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copied {
+    Done,
+    /// The blob no longer belongs to the repository.
+    Deleted,
+    /// No node that answers has it.
+    Lost,
+}
+
+/// Copies blobs to the archive. Returns those that no node has, or `None` if one was deleted.
+pub(super) async fn copy(
+    node: &Node,
+    archive: &Archive,
+    blobs: Vec<(&Digest, &(RepositoryName, u64))>,
+    bytes: u64,
+) -> anyhow::Result<Option<HashSet<Digest>>> {
+    let copied = ProgressBar::start("copied", Amount::Bytes(bytes));
+    let missing_since = OnceLock::new();
+    let copy = |(digest, blob): (&Digest, &(RepositoryName, u64))| {
+        let digest = *digest;
+        let blob = blob.clone();
+        let copied = &copied;
+        let missing_since = &missing_since;
+        async move { Ok((digest, copy_blob(node, archive, &blob, &digest, copied, missing_since).await?)) }
+    };
+    let all = stream::iter(blobs).map(copy).buffer_unordered(COPIES).try_fold(
+        Some(HashSet::new()),
+        |mut lost, (digest, result)| {
+            match result {
+                Copied::Done => {}
+                Copied::Deleted => lost = None,
+                Copied::Lost => lost.iter_mut().for_each(|lost| {
+                    lost.insert(digest);
+                }),
+            }
+            future::ready(anyhow::Ok(lost))
+        },
+    );
+    all.await
+}
+
+/// Copies a blob to the archive. Waits once for nodes that may only be restarting.
+async fn copy_blob(
+    node: &Node,
+    archive: &Archive,
+    (repository, size): &(RepositoryName, u64),
+    digest: &Digest,
+    copied: &ProgressBar,
+    missing_since: &OnceLock<Instant>,
+) -> anyhow::Result<Copied> {
+    let path = format!("/v2/{repository}/blobs/{digest}");
+    api::with_retries(async || {
+        let open = async |method| {
+            let opened = tokio::time::timeout(SILENCE, node.open(method, &path, |request| request)).await;
+            opened.context("the node does not answer").flatten().map_err(Failure::Temporary)
+        };
+        let answer = open(Method::GET).await?;
+        if answer.status() == StatusCode::NOT_FOUND {
+            return Ok(Copied::Deleted);
+        }
+        if answer.status() == StatusCode::SERVICE_UNAVAILABLE
+            && open(Method::HEAD).await?.status() == StatusCode::NOT_FOUND
+        {
+            let missing = format!("no node that answers has the blob {digest} of {repository}");
+            if missing_since.get_or_init(Instant::now).elapsed() < AWAY_MAX {
+                return Err(Failure::Temporary(anyhow!(missing)));
+            }
+            complain(missing);
+            return Ok(Copied::Lost);
+        }
+        let pieces = api::succeeded(answer).await?.bytes_stream();
+        let pieces = tokio_stream::StreamExt::timeout(pieces, SILENCE).map(|piece| {
+            let piece = piece.context("the node stopped sending")?.map_err(reqwest::Error::without_url)?;
+            copied.add(piece.len() as u64);
+            anyhow::Ok(piece)
+        });
+        archive.put_blob(digest, *size, pieces).await?;
+        Ok(Copied::Done)
+    })
+    .await
+}

@@ -1,0 +1,215 @@
+//! `flotilla import`: pushes the images of an archive or of another registry.
+
+mod copying;
+mod dates;
+mod deleted;
+mod documents;
+mod opening;
+mod options;
+mod present;
+mod provider;
+mod remote_images;
+mod repair;
+mod restore;
+mod source;
+mod tag_order;
+mod tags;
+
+use std::process::ExitCode;
+
+use anyhow::{anyhow, ensure};
+use flotilla_raft::rules::glob;
+
+use super::catalog::Catalog;
+use super::layout::{EVERYTHING, MARK};
+use super::lineage;
+use super::missing::Missing;
+use crate::api::restore::RestoreStatus;
+use crate::api::retention::RetentionPlan;
+use crate::client::api::Node;
+use crate::terminal::output::say_json;
+use crate::terminal::output::{complain, counted, say};
+use crate::terminal::progress::{Amount, ProgressBar};
+use crate::terminal::{deletions, output};
+use opening::ImportPlan;
+use present::Present;
+use provider::Provider;
+use source::name_of;
+use tags::Changed;
+
+pub(crate) use options::Import;
+pub(crate) use restore::abandon_restore;
+
+impl Import {
+    /// Imports, and prints the result. Conflicts and missing content make the exit status 1.
+    pub(crate) async fn run(mut self) -> anyhow::Result<ExitCode> {
+        self.everything |= self.must_restore();
+        let missing = Missing::default();
+        let done = self.import_all(&missing).await;
+        missing.print();
+        let (manifests, Changed { count, conflicts }) = done?;
+        conflicts.iter().for_each(complain);
+        if !conflicts.is_empty() {
+            let were_not = match conflicts.len() {
+                _ if self.dry_run => "would not be",
+                1 => "was not",
+                _ => "were not",
+            };
+            let conflicts = counted(conflicts.len(), "tag");
+            complain(format_args!("{conflicts} {were_not} changed. Use --overwrite to change such tags"));
+        }
+        if self.json {
+            say_json(&serde_json::json!({
+                "manifests": manifests,
+                "changed_tags": count,
+                "conflicts": conflicts,
+                "complete": missing.is_empty(),
+                "dry_run": self.dry_run,
+            }))?;
+        }
+        Ok(if conflicts.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    /// Returns how many manifests were imported, and what became of the tags.
+    async fn import_all(&mut self, missing: &Missing) -> anyhow::Result<(usize, Changed)> {
+        if self.archive.starts_with("http://") || self.archive.starts_with("https://") {
+            ensure!(!self.must_restore() && !self.repair, "a restore or a repair needs an archive, not a registry");
+            return self.carry_out(self.open_registry(missing)?, None).await;
+        }
+        if self.if_awaited && !self.is_awaited().await? {
+            say("The registry is not waiting for a restore, so nothing was imported.");
+            return Ok(Default::default());
+        }
+        let archive = self.open_archive()?;
+        if self.repair {
+            return Ok((self.repair(archive, missing).await?, Changed::default()));
+        }
+        let catalog = Catalog::of_readable(&archive).await?;
+        if self.if_awaited && catalog.is_empty() && archive.blobs().await?.is_empty() {
+            self.begin_without_backup(&archive).await?;
+            return Ok(Default::default());
+        }
+        let last = self.last_restore().await?;
+        let unfinished = last.as_ref().filter(|last| last.stage.is_running() || (self.restore && last.is_incomplete));
+        let unfinished = unfinished.and_then(|last| last.backup.as_ref());
+        let plan = self.read_archive(archive, &catalog, unfinished, missing).await?;
+        self.carry_out(plan, last).await
+    }
+
+    /// Restores the cluster, or adds to it. `last` is its last restore, if this import may be one.
+    async fn carry_out(
+        &mut self,
+        mut plan: ImportPlan,
+        last: Option<RestoreStatus>,
+    ) -> anyhow::Result<(usize, Changed)> {
+        self.refuse_own_backup(&plan, last.as_ref()).await?;
+        let mut registry = self.compare(&mut plan).await?;
+        let lineage = lineage::ask(&self.node, plan.source.annotation(MARK)).await?;
+        let is_own_history = lineage.has_mark == Some(true);
+        let continues = last.as_ref().is_some_and(|last| last.stage.is_running());
+        match &last {
+            Some(last) => self.fit_to_last_restore(&mut plan, last).await?,
+            None if lineage.no_backups.is_some() && !self.dry_run => self.check_not_awaited().await?,
+            None => {}
+        }
+        if last.as_ref().is_some_and(|last| last.is_listed && (continues || (self.restore && last.is_incomplete))) {
+            // An earlier attempt may have stored manifests without all their parts.
+            registry.suspect.extend(registry.manifests.get_mut().drain());
+        }
+        let is_reviewed = self.skip_deleted || (self.restore && !continues && !self.unless_in_use);
+        if is_reviewed {
+            self.review(&mut plan, &registry, is_own_history).await?;
+        }
+        let changed = if let Some(run) = self.begin_restore(&mut plan, last.as_ref()).await? {
+            if !is_reviewed && last.as_ref().is_none_or(|last| last.backup.is_none()) {
+                self.name_replaced(&plan).await?;
+            }
+            self.restore(plan, &registry, run).await?
+        } else {
+            if !is_reviewed {
+                self.review(&mut plan, &registry, is_own_history).await?;
+            }
+            self.add(plan, &registry).await?
+        };
+        Ok((registry.imported.into_inner().len(), changed))
+    }
+
+    /// Lists what the registry has, and completes the plan with it.
+    async fn compare(&self, plan: &mut ImportPlan) -> anyhow::Result<Present> {
+        let ImportPlan { source, images, documents, .. } = plan;
+        let provider = &source.provider;
+        // Before another registry is read, which may take long: without a login, this fails at once.
+        let (registry, indexes) = self.present(provider).await?;
+        if let Provider::Registry(other) = provider {
+            images.extend(self.list_other(other, &source.missing, &registry, indexes).await?);
+            if let Some((first, _)) = images.first() {
+                let notes = other.cache_notes(&first.repository).await?;
+                source.cache_notes = super::cache_notes::for_import(notes, images, false);
+            }
+        }
+        if self.everything && !documents.has_all() && source.annotation(EVERYTHING).is_none() {
+            complain(format_args!("{provider} has no users, access rules, policies or settings"));
+        }
+        ensure!(
+            !images.is_empty() || !source.missing.is_empty() || self.repository == "**",
+            "{provider} has no image in {}",
+            self.repository
+        );
+        let wanted = glob(&self.repository)?;
+        for key in source.export.iter().flat_map(|export| &export.lost) {
+            if wanted.is_match(key.0.as_str()) && !registry.lists(key) {
+                source.missing.note(name_of(key, &[]), &anyhow!("the registry had lost it when it was exported"));
+            }
+        }
+        Ok(registry)
+    }
+
+    /// Imports into a registry that goes on as usual. The documents come last, because they may end this login.
+    async fn add(&self, plan: ImportPlan, registry: &Present) -> anyhow::Result<Changed> {
+        let ImportPlan { source, images, documents, .. } = plan;
+        if !self.dry_run {
+            super::cache_notes::import(&self.node, &source.cache_notes).await?;
+        }
+        self.apply_blocks_of(&source, &documents, &images).await?;
+        let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
+        let mut images = self.copy_all(&source, registry, images, &progress).await;
+        if let Provider::Registry(other) = &source.provider {
+            let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;
+            images.extend(self.copy_all(&source, registry, displaced, &progress).await);
+        }
+        drop(progress);
+        if let Provider::Registry(other) = &source.provider {
+            self.add_dates(other, registry, &mut images).await?;
+        }
+        let changed = self.change_tags(&source, registry, images, self.present_tags().await?).await?;
+        self.tell_result(&source, registry, &changed);
+        if !self.dry_run && (changed.count > 0 || !registry.imported.lock().is_empty()) {
+            name_deletions(&self.node).await;
+        }
+        if self.everything {
+            self.apply_documents(&source, documents).await?;
+        } else if documents.has_all() {
+            say("The archive also contains users, access rules, policies and settings. Apply them with --everything.");
+        }
+        Ok(changed)
+    }
+}
+
+/// Names what the rules in force will delete, after an import.
+async fn name_deletions(node: &Node) {
+    match node.get::<RetentionPlan>("/api/v1/retention/plan").await {
+        Ok((RetentionPlan { total: 0, untagged_total: 0, .. }, _)) => {}
+        Ok((found, _)) => {
+            let untagged = counted(found.untagged_total, "image");
+            complain(format_args!(
+                "warning: the active rules will delete {}, and {untagged} without a tag",
+                counted(found.total, "tag")
+            ));
+            let listed = if found.total > 0 { deletions::plan(&found) } else { deletions::rest(&found) };
+            listed.trim_start_matches('\n').lines().for_each(output::progress);
+        }
+        Err(error) => complain(format_args!(
+            "note: cannot tell what retention will delete, so check `flotilla retention plan`: {error:#}"
+        )),
+    }
+}

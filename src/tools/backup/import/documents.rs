@@ -1,0 +1,361 @@
+//! Applies the documents of an archive. Blocks are only ever widened, because those in force may be newer.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_raft::rules::glob;
+use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_storage::planted::Bug;
+use flotilla_storage::{Algorithm, Digest};
+use reqwest::{Method, RequestBuilder, StatusCode};
+
+use super::options::Import;
+use super::source::{ImportSource, WantedImage};
+use crate::api::blocks::BlockedTags;
+use crate::api::documents::{DocumentChanges, DocumentResult};
+use crate::client::api::{self, Failure, GaveUp};
+use crate::client::blocks;
+use crate::client::documents::reviving;
+use crate::client::documents::tell_warnings;
+use crate::documents::block::{Block, DIGESTS_MAX};
+use crate::documents::former_tag::FormerTag;
+use crate::documents::parts::in_changes;
+use crate::documents::{Document, join, parse_stored};
+use crate::terminal::output::{complain, counted, say};
+use crate::tools::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, time_ms};
+use crate::tools::backup::store::Archive;
+use crate::tools::backup::{ended, roles};
+
+/// The order in which documents are applied if they are too many for one change.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ApplyOrder {
+    /// A registry that is too old for teams refuses these before anything else has changed.
+    TeamRobots,
+    /// The default retention rules must not be in force without those of the teams, which may keep more.
+    NamedRules,
+    Others,
+    /// These may end the login of the import itself.
+    Logins,
+    DefaultRules,
+}
+
+impl ApplyOrder {
+    fn of(document: &Document) -> Self {
+        match document.name.kind() {
+            DocumentKind::Robot if document.is_team_robot() => Self::TeamRobots,
+            DocumentKind::Access | DocumentKind::Retention if document.name.is_default() => Self::DefaultRules,
+            DocumentKind::Access | DocumentKind::Retention => Self::NamedRules,
+            DocumentKind::Robot | DocumentKind::User | DocumentKind::Issuer | DocumentKind::Revocations => Self::Logins,
+            _ => Self::Others,
+        }
+    }
+}
+
+/// The documents of an export that an import may apply.
+#[derive(Default)]
+pub(super) struct ArchivedDocuments {
+    /// The entry with all documents.
+    all: Option<Descriptor>,
+    /// The annotations of the entry that the blocks come from.
+    block_notes: BTreeMap<String, String>,
+    pub(super) blocks: Vec<Document>,
+    /// Empty without `--everything`.
+    pub(super) others: Vec<Document>,
+    /// Why the others cannot be read.
+    damage: Option<anyhow::Error>,
+}
+
+impl ArchivedDocuments {
+    /// Reads the blocks and, with `everything`, the other documents. Two files have the blocks, so one may be damaged.
+    pub(super) async fn read(archive: &Archive, index: &Index, everything: bool) -> anyhow::Result<Self> {
+        let entry = |media_type| index.manifests.iter().find(|entry| entry.media_type == media_type);
+        let mut found = Self { all: entry(DOCUMENTS).cloned(), ..Self::default() };
+        let candidates = match entry(BLOCKS) {
+            blocks if everything => [entry(DOCUMENTS), blocks],
+            Some(blocks) => [Some(blocks), entry(DOCUMENTS)],
+            None => return Ok(found),
+        };
+        for candidate in candidates.into_iter().flatten() {
+            let read =
+                async { anyhow::Ok(parse_stored(str::from_utf8(&archive.manifest(&candidate.digest).await?)?)?) };
+            let documents = match read.await {
+                Ok(documents) => documents,
+                Err(error) => {
+                    // An archive that is away is not damaged.
+                    archive.has(INDEX).await?;
+                    found.damage.get_or_insert(error);
+                    continue;
+                }
+            };
+            found.block_notes = candidate.annotations.clone();
+            for document in documents {
+                let is_replaced = everything && Bug::ImportReplacesBlocks.is_planted();
+                if document.name.kind() == DocumentKind::Block && !is_replaced {
+                    found.blocks.push(document);
+                } else if everything {
+                    found.others.push(document);
+                }
+            }
+            return Ok(found);
+        }
+        match found.damage {
+            Some(error) if entry(BLOCKS).is_some() => {
+                Err(error.context("nothing was imported, because the blocks cannot be read: try another --revision"))
+            }
+            _ => Ok(found),
+        }
+    }
+
+    /// Whether the export was made with `--everything`.
+    pub(super) fn has_all(&self) -> bool {
+        self.all.is_some()
+    }
+
+    /// The blocks that stop any of some images.
+    pub(super) fn blocks_of(&self, images: &[WantedImage]) -> anyhow::Result<Vec<&Document>> {
+        let digests: HashSet<_> = images.iter().filter_map(|(_, image)| Some(image.as_ref()?.digest)).collect();
+        let mut found = Vec::new();
+        for document in &self.blocks {
+            if Block::parse(&document.text)?.digests.iter().any(|digest| digests.contains(digest)) {
+                found.push(document);
+            }
+        }
+        Ok(found)
+    }
+
+    /// When a block was made, in milliseconds since the Unix epoch.
+    pub(super) fn block_ms(&self, name: &str) -> Option<u64> {
+        let times: BTreeMap<&str, &str> = serde_json::from_str(self.block_notes.get(BLOCK_TIMES)?).ok()?;
+        time_ms(times.get(name)?)
+    }
+
+    pub(super) fn remove(&mut self, names: &BTreeSet<DocumentName>) {
+        self.blocks.retain(|document| !names.contains(&document.name));
+        self.others.retain(|document| !names.contains(&document.name));
+    }
+}
+
+impl Import {
+    /// Applies the blocks of some images before these arrive, so that they can never be pulled.
+    pub(super) async fn apply_blocks_of(
+        &self,
+        source: &ImportSource,
+        documents: &ArchivedDocuments,
+        images: &[WantedImage],
+    ) -> anyhow::Result<()> {
+        for Document { text, .. } in documents.blocks_of(images)? {
+            let image = Block::parse(text)?.image;
+            if self.dry_run {
+                say(format_args!("{image} would be blocked, as it was when it was exported."));
+                continue;
+            }
+            let applied = self.apply_block(source, documents, text).await;
+            applied.with_context(|| {
+                format!("nothing was imported, because {image} has to be blocked first, by an administrator")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Applies the ended secrets, blocks, roles and other documents of the archive. Returns `false` if a restore has to
+    /// go on without some of the other documents.
+    pub(super) async fn apply_documents(
+        &self,
+        source: &ImportSource,
+        documents: ArchivedDocuments,
+    ) -> anyhow::Result<bool> {
+        if self.dry_run {
+            for document in documents.blocks.iter().chain(&documents.others) {
+                say(format_args!("{} would be applied.", document.name));
+            }
+            if documents.has_all() && !self.revive_secrets {
+                say(
+                    "Other accounts would be deleted if the archive says that their passwords or tokens have been revoked.",
+                );
+            }
+            return documents.damage.map_or(Ok(true), Err);
+        }
+        let mut outdated = Vec::new();
+        if let Some(entry) = &documents.all {
+            let records = ended::read(entry, &documents.others)?;
+            if !self.revive_secrets && documents.damage.is_none() {
+                let found = ended::outdated_accounts(&self.node, &records, &documents.others).await;
+                outdated = found.context("cannot read the accounts")?;
+            }
+            ended::restore(&self.node, records).await.context("cannot restore the revocations")?;
+        }
+        for Document { name, text, .. } in &documents.blocks {
+            self.apply_block(source, &documents, text).await.with_context(|| format!("cannot apply {name}"))?;
+        }
+        let Some(entry) = &documents.all else { return Ok(true) };
+        roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
+        let applied = match documents.damage {
+            Some(error) => Err(error.context("cannot read the documents")),
+            None => self.put_documents(source, documents.others).await,
+        };
+        match applied {
+            Err(error) if source.is_restore && !error.is::<GaveUp>() => {
+                source.missing.note("the configuration", &error);
+                return Ok(false);
+            }
+            applied => applied?,
+        }
+        // Last, because this user may be among them.
+        for (account, revision) in outdated {
+            ended::delete_outdated(&self.node, &account, revision).await;
+        }
+        say("Applied users, access rules, policies and settings.");
+        Ok(true)
+    }
+
+    /// Applies documents other than blocks, in as few changes as possible.
+    async fn put_documents(&self, source: &ImportSource, mut documents: Vec<Document>) -> anyhow::Result<()> {
+        documents.sort_by_key(ApplyOrder::of);
+        for (number, part) in in_changes(documents, usize::MAX).into_iter().enumerate() {
+            let Err(error) = self.put_part(source, part).await else { continue };
+            let what = if number == 0 { "the documents" } else { "the rest of the documents" };
+            return Err(error.context(format!("cannot apply {what}")));
+        }
+        Ok(())
+    }
+
+    /// Applies documents in one change, and prints the warnings about accounts, teams, keys and secret files.
+    async fn put_part(&self, source: &ImportSource, documents: Vec<Document>) -> anyhow::Result<()> {
+        let text = join(documents.into_iter().map(|document| document.text));
+        let fill = |request: RequestBuilder| {
+            reviving(request.body(text.clone()), self.revive_secrets).timeout(api::LONG_TIMEOUT)
+        };
+        let path = source.terms(None).added_to("/api/v1/documents");
+        let response = api::with_retries(async || {
+            let response = self.node.open(Method::PUT, &path, fill).await.map_err(Failure::Temporary)?;
+            let is_overtaken = response.status() == StatusCode::PRECONDITION_FAILED;
+            api::succeeded(response).await.map_err(|failure| match failure {
+                // Otherwise, 503 may mean that the cluster is too old for the documents.
+                failure if !source.is_restore => Failure::Final(failure.into_error()),
+                failure if is_overtaken => Failure::Temporary(failure.into_error()),
+                failure => failure,
+            })
+        })
+        .await?;
+        let DocumentChanges { changes, .. } = response.json().await?;
+        for change in &changes {
+            let name = &change.document;
+            if change.result == DocumentResult::Skipped
+                || name.is_mirrored()
+                || matches!(name.kind(), DocumentKind::Follow | DocumentKind::Hook | DocumentKind::Scanner)
+            {
+                tell_warnings(change);
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a block, or adds its digests to the one with its name. If one block cannot stop what both do, it gets
+    /// another name.
+    async fn apply_block(
+        &self,
+        source: &ImportSource,
+        documents: &ArchivedDocuments,
+        text: &str,
+    ) -> anyhow::Result<()> {
+        let mut block = Block::parse(text)?;
+        let query = source.terms(documents.block_ms(&block.name)).added_to("");
+        if !self.merge_block(&block, text, &query).await? {
+            block.name = format!("restored-{:.16}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex());
+            let is_merged = self.merge_block(&block, &block.text(), &query).await?;
+            ensure!(
+                is_merged,
+                "block/{} blocks something else: apply it under another name, and delete it",
+                block.name
+            );
+        }
+        // The images are blocked already, so this must not keep them from being imported.
+        if let Err(error) = self.add_former_tags(&block.name, documents, &Block::parse(text)?.name, &query).await {
+            complain(format_args!(
+                "warning: pods may use tags that have named the blocked {} without a digest: {error:#}",
+                block.image
+            ));
+        }
+        Ok(())
+    }
+
+    /// Adds the tags that the archive has for a block, unless the history here has them as well.
+    async fn add_former_tags(
+        &self,
+        name: &str,
+        documents: &ArchivedDocuments,
+        exported_name: &str,
+        query: &str,
+    ) -> anyhow::Result<()> {
+        let Some(text) = documents.block_notes.get(BLOCKED_TAGS) else { return Ok(()) };
+        let mut exported: BTreeMap<String, BTreeSet<FormerTag>> = serde_json::from_str(text)?;
+        let wanted = glob(&self.repository)?;
+        let moved = |tag: FormerTag| FormerTag { repository: self.into.clone().unwrap_or(tag.repository), ..tag };
+        let tags = exported.remove(exported_name).into_iter().flatten().map(moved);
+        let tags: BTreeSet<FormerTag> = tags.filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
+        if tags.is_empty() {
+            return Ok(());
+        }
+        let (BlockedTags { mut blocks }, _) = self.node.get("/api/v1/blocks/tags").await?;
+        let tags = &tags - &blocks.remove(name).unwrap_or_default();
+        let left = RefCell::new(Vec::new());
+        let widened = |current: Option<Block>| {
+            if tags.is_empty() {
+                return None;
+            }
+            let mut block = current?;
+            left.replace(block.add_former_tags(tags.iter().cloned()));
+            Some(block.text())
+        };
+        blocks::update(&self.node, name, query, &widened).await.map_err(Failure::into_error)?;
+        let left = left.into_inner();
+        let Some(first) = left.first() else { return Ok(()) };
+        bail!(
+            "the block has no room for {}, from {first} on; block them as NAME:TAG@DIGEST",
+            counted(left.len(), "tag")
+        )
+    }
+
+    /// Returns whether the block with its name now stops what `block` does. `text` is used if there is none.
+    async fn merge_block(&self, block: &Block, text: &str, query: &str) -> anyhow::Result<bool> {
+        let name = &block.name;
+        let fits = Cell::new(true);
+        let merged = |current: Option<Block>| {
+            fits.set(current.as_ref().is_none_or(|current| can_merge(current, block)));
+            match current {
+                Some(mut current) => (fits.get() && current.widen(block)).then(|| current.text()),
+                None => Some(text.to_owned()),
+            }
+        };
+        if blocks::update(&self.node, name, query, &merged).await.map_err(Failure::into_error)?.is_some() {
+            say(format_args!("Blocked {}, as it was when it was exported (block/{name}).", block.image));
+        }
+        Ok(fits.get())
+    }
+}
+
+/// Whether one block can stop everything that these two do. A block without digests stops its tag whatever that points
+/// at, and would no longer do so with a digest.
+fn can_merge(one: &Block, other: &Block) -> bool {
+    let digests: BTreeSet<_> = one.digests.iter().chain(&other.digests).collect();
+    one.image == other.image
+        && one.stops_any_digest() == other.stops_any_digest()
+        && one.digests.is_empty() == other.digests.is_empty()
+        && digests.len() <= DIGESTS_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_can_lock_the_import_out_is_applied_last() {
+        let text = "{kind: access}\n---\n{kind: access, name: pay}\n---\n{kind: robot, name: backup, tokens: []}\n---\n\
+                    {kind: robot, name: ci, team: pay, tokens: []}\n---\n{kind: settings}\n";
+        let mut documents = parse_stored(text).unwrap();
+        documents.sort_by_key(ApplyOrder::of);
+        let names = Vec::from_iter(documents.iter().map(|document| document.name.as_str()));
+        assert_eq!(names, ["robot/ci", "access/pay", "settings/default", "robot/backup", "access/default"]);
+    }
+}

@@ -1,0 +1,128 @@
+//! Finds the images of another registry: its tags, and as far as possible those that are only pinned by digest.
+
+use std::collections::{BTreeMap, HashMap};
+
+use anyhow::anyhow;
+use bytes::Bytes;
+use flotilla_raft::RepositoryName;
+use flotilla_raft::rules::glob;
+use flotilla_storage::Digest;
+use futures::{StreamExt, future, stream};
+
+use super::options::Import;
+use super::present::Present;
+use super::source::{PUSHES, WantedImage, name_of};
+use crate::admission::workloads::RunningImages;
+use crate::terminal::output::complain;
+use crate::tools::backup::layout::{Descriptor, Destination};
+use crate::tools::backup::missing::Missing;
+use crate::tools::backup::other_registry::{OtherRegistry, RemoteContents};
+
+impl Import {
+    /// The images to copy. Says what could not be listed.
+    pub(super) async fn list_other(
+        &self,
+        other: &OtherRegistry,
+        missing: &Missing,
+        registry: &Present,
+        indexes: HashMap<Digest, Bytes>,
+    ) -> anyhow::Result<Vec<WantedImage>> {
+        let contents = other.contents(&self.repository, indexes).await?;
+        let running = self.node.get::<RunningImages>("/api/v1/running").await.map(|(running, _)| running);
+        if !contents.is_harbor {
+            warn_of_untagged(other, &running);
+        }
+        let mut pinned = match &running {
+            Ok(running) => self.running_digests(other, &contents, running)?,
+            Err(_) => BTreeMap::new(),
+        };
+        pinned.extend(contents.untagged.into_iter().map(|key| (key, true)));
+
+        let mut tags = Vec::from_iter(contents.tags);
+        // So that each run gets further if the other registry limits its requests.
+        tags.sort_by_cached_key(|tag| registry.tags.contains_key(tag));
+        let mut images = Vec::from_iter(
+            tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None)),
+        );
+
+        images.extend(looked_up(other, missing, registry, pinned).await);
+        Ok(images)
+    }
+
+    /// The manifests that run and may be in the other registry, each with whether its workload names that registry.
+    /// Workloads may also know it under another name, or have been pointed at this one already.
+    fn running_digests(
+        &self,
+        other: &OtherRegistry,
+        contents: &RemoteContents,
+        running: &RunningImages,
+    ) -> anyhow::Result<BTreeMap<(RepositoryName, Digest), bool>> {
+        let wanted = glob(&self.repository)?;
+        let mut found = BTreeMap::new();
+        for image in &running.images {
+            let (name, pinned) = image.image.split_once('@').unwrap_or((&image.image, ""));
+            let (host, path) = name.split_once('/').unwrap_or(("", name));
+            for (path, is_expected) in [(path, host == other.to_string()), (name, false)] {
+                let Ok(repository) = path.split(':').next().unwrap_or_default().parse::<RepositoryName>() else {
+                    continue;
+                };
+                if contents.repositories.contains(&repository) || (is_expected && wanted.is_match(repository.as_str()))
+                {
+                    for digest in image.digests.iter().copied().chain(pinned.parse().ok()) {
+                        *found.entry((repository.clone(), digest)).or_default() |= is_expected;
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn warn_of_untagged(other: &OtherRegistry, running: &anyhow::Result<RunningImages>) {
+    let beginning = format!("warning: {other} cannot list untagged images");
+    match running {
+        Ok(running) => {
+            complain(format_args!("{beginning}, so of these, only those that `flotilla running` names are copied"));
+            running.warnings.iter().for_each(|warning| complain(format_args!("note: {warning}")));
+        }
+        Err(error) => complain(format_args!(
+            "{beginning}, so those that are only pinned by digest stay behind. It is not known which run: {error:#}"
+        )),
+    }
+}
+
+/// The images that have lost their tags between the listing and the copying.
+pub(super) async fn displaced(
+    other: &OtherRegistry,
+    missing: &Missing,
+    registry: &Present,
+    copied: &[(Destination, Descriptor)],
+) -> Vec<WantedImage> {
+    let mut pinned = BTreeMap::new();
+    for (to, image) in copied {
+        if let Some(tag) = &to.tag
+            && let Some(listed) = other.listed_image(&to.repository, tag)
+            && listed != image.digest
+        {
+            pinned.insert((to.repository.clone(), listed), true);
+        }
+    }
+    looked_up(other, missing, registry, pinned).await
+}
+
+/// Those of some manifests that the other registry has. Each comes with whether to report it if it is missing.
+async fn looked_up(
+    other: &OtherRegistry,
+    missing: &Missing,
+    registry: &Present,
+    pinned: BTreeMap<(RepositoryName, Digest), bool>,
+) -> Vec<WantedImage> {
+    let lookups = stream::iter(pinned).map(async |(key, is_expected)| {
+        let image = missing.or_note(name_of(&key, &[]), other.find(&key.0, &key.1).await)?;
+        if image.is_none() && is_expected && !registry.lists(&key) {
+            missing.note(name_of(&key, &[]), &anyhow!("{other} no longer has it"));
+        }
+        Some((Destination { repository: key.0, tag: None }, Some(image?)))
+    });
+    lookups.buffered(PUSHES).filter_map(future::ready).collect().await
+}

@@ -1,0 +1,415 @@
+//! Leads a cluster through the stages of a restore (docs/adr/0037).
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use flotilla_raft::RepositoryName;
+use flotilla_raft::command::{RestoreStart, RestoreStep};
+use flotilla_raft::restore::{OWN_BACKUP, RestoreStage};
+use flotilla_raft::rules::glob;
+use flotilla_storage::{Algorithm, Digest};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use reqwest::{Method, RequestBuilder, StatusCode};
+
+use super::deleted::warn;
+use super::documents::ArchivedDocuments;
+use super::opening::ImportPlan;
+use super::options::Import;
+use super::present::Present;
+use super::source::{ImportSource, PUSHES, WantedImage};
+use super::tags::Changed;
+use crate::access::RESTORE_KEY_PREFIX;
+use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
+use crate::api::status::ClusterStatus;
+use crate::client::api::{self, Failure, GaveUp, Node};
+use crate::terminal::confirm;
+use crate::terminal::output::{complain, say};
+use crate::terminal::progress::{Amount, ProgressBar};
+use crate::tools::backup::cache_notes;
+use crate::tools::backup::layout::EVERYTHING;
+use crate::tools::backup::store::Archive;
+use crate::values::timestamp::to_second;
+
+const PATH: &str = "/api/v1/restore";
+
+/// How often the import says that it still runs.
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// How long a report may take. If a node hangs, there is time left to try another.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long `--if-awaited` waits for the nodes, which are installed at the same time.
+const FOUNDED_WITHIN: Duration = Duration::from_secs(15 * 60);
+
+/// For how long Kubernetes may repeat the job of an incomplete restore, which must not succeed then.
+const JOB_RETRIED_FOR: Duration = Duration::from_secs(3 * 60 * 60);
+
+/// The images of each repository.
+type ByRepository = BTreeMap<RepositoryName, Vec<WantedImage>>;
+
+/// `flotilla cluster abandon-restore`
+pub(crate) async fn abandon_restore(node: &Node, is_confirmed: bool) -> anyhow::Result<()> {
+    let last = status(node, "").await?;
+    ensure!(last.stage.pauses_deletions(last.has_documents), "the registry is not being restored");
+    let pending = Vec::from_iter(pending(node).await?.iter().map(|repository| repository.name.to_string()));
+    warn("these repositories are not complete", &pending);
+    if !last.is_listed {
+        complain("warning: without the backup, revoked tokens from Git work again, and blocked images may run");
+    }
+    if !last.has_documents {
+        complain(
+            "warning: retention may delete what the rules in the backup would keep: check `flotilla retention plan`",
+        );
+    }
+    if !is_confirmed {
+        confirm::require("Give up the restore?", "Nothing was changed").await?;
+    }
+    node.send(Method::DELETE, PATH, |request| request.timeout(api::LONG_TIMEOUT)).await?;
+    say(
+        "The restore was abandoned. Until `flotilla import --restore` completes it, write backups to another directory.",
+    );
+    Ok(())
+}
+
+async fn status(node: &Node, after: &str) -> anyhow::Result<RestoreStatus> {
+    let (status, _) = api::with_retries(async || node.page(&format!("{PATH}?after={after}")).await).await?;
+    Ok(status)
+}
+
+async fn pending(node: &Node) -> anyhow::Result<Vec<PendingRepository>> {
+    let mut all = Vec::<PendingRepository>::new();
+    loop {
+        let after = all.last().map_or("", |last| last.name.as_str());
+        let page = status(node, after).await?.pending;
+        if page.last().is_none_or(|last| last.name.as_str() <= after) {
+            return Ok(all);
+        }
+        all.extend(page);
+    }
+}
+
+impl Import {
+    /// Whether the cluster was founded for a restore that has not ended.
+    pub(super) async fn is_awaited(&self) -> anyhow::Result<bool> {
+        let began = Instant::now();
+        loop {
+            match self.ask_last_restore().await {
+                Err(error) if error.is::<GaveUp>() && began.elapsed() < FOUNDED_WITHIN => {}
+                last => {
+                    let Some(last) = last?.filter(|last| last.was_awaited) else { return Ok(false) };
+                    ensure!(
+                        last.stage != RestoreStage::Finished
+                            || !last.is_incomplete
+                            || last.age_seconds > JOB_RETRIED_FOR.as_secs(),
+                        "the restore has ended without a part of the backup: see `flotilla status`"
+                    );
+                    return Ok(last.stage.is_running());
+                }
+            }
+        }
+    }
+
+    /// Refuses an ordinary import whose pushes would all get 503.
+    pub(super) async fn check_not_awaited(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.ask_last_restore().await?.is_none_or(|last| last.stage != RestoreStage::Awaited),
+            "the registry is waiting for its restore: import the whole backup, with --everything"
+        );
+        Ok(())
+    }
+
+    /// Says what the cluster would answer to `--restore` with its own backup, before anything is compared or asked.
+    pub(super) async fn refuse_own_backup(
+        &self,
+        plan: &ImportPlan,
+        last: Option<&RestoreStatus>,
+    ) -> anyhow::Result<()> {
+        let Some(export) = &plan.source.export else { return Ok(()) };
+        let unfinished = last.filter(|last| last.stage.is_running() || last.is_incomplete);
+        let continues = unfinished.is_some_and(|last| last.backup.as_ref() == Some(&export.id));
+        if !self.restore || self.unless_in_use || self.rehearsal || continues {
+            return Ok(());
+        }
+        let (ClusterStatus { cluster_id, .. }, _) = self.node.get("/api/v1/cluster").await?;
+        ensure!(!cluster_id.parse().is_ok_and(|cluster| export.id.is_of(&cluster)), OWN_BACKUP);
+        Ok(())
+    }
+
+    /// Checks that the plan can end the wait for a restore, and takes out what an incomplete one has already done.
+    pub(super) async fn fit_to_last_restore(&self, plan: &mut ImportPlan, last: &RestoreStatus) -> anyhow::Result<()> {
+        let has_accounts = plan.documents.has_all() || plan.source.annotation(EVERYTHING).is_some();
+        ensure!(
+            has_accounts || self.restore || last.stage != RestoreStage::Awaited,
+            "this backup was made without --everything, so it does not know which tokens are revoked. To use it anyway, \
+             import it with --restore"
+        );
+        let left = BTreeSet::from_iter(pending(&self.node).await?.into_iter().map(|repository| repository.name));
+        if !plan.is_whole
+            && plan.source.export.is_some()
+            && (self.must_restore() || last.stage == RestoreStage::Awaited)
+        {
+            let offered = BTreeSet::from_iter(plan.images.iter().map(|(to, _)| to.repository.clone()));
+            let reason = "this export has only a part of the registry";
+            ensure!(offered.is_superset(&left), "{reason}, so it cannot complete the restore: use a plain import");
+            ensure!(self.restore, "{reason}. If there is no whole one, import it with --restore");
+        }
+        let is_same = last.backup.as_ref() == plan.source.export.as_ref().map(|export| &export.id);
+        if !(self.must_restore() && is_same && last.is_incomplete && last.is_listed) {
+            return Ok(());
+        }
+        plan.images.retain(|(to, _)| left.contains(&to.repository));
+        if last.has_documents {
+            plan.documents = ArchivedDocuments::default();
+        }
+        say("This completes the last restore. The repositories and documents that it has restored stay as they are.");
+        Ok(())
+    }
+
+    /// Opens a cluster whose archive is empty.
+    pub(super) async fn begin_without_backup(&self, archive: &Archive) -> anyhow::Result<()> {
+        ensure!(!self.rehearsal, "{archive} has no backup, so there is nothing to rehearse: check its name");
+        let is_unbegun = status(&self.node, "").await?.stage == RestoreStage::Awaited;
+        ensure!(is_unbegun, "{archive} has no backup, although the restore has begun: check its name");
+        self.report(0, RestoreStep::NoBackup).await?;
+        complain(format_args!(
+            "warning: {archive} has no backup, so this is a new registry. If it should not be, check that name"
+        ));
+        Ok(())
+    }
+
+    /// The last restore of the cluster; `None` if this import cannot be one.
+    pub(super) async fn last_restore(&self) -> anyhow::Result<Option<RestoreStatus>> {
+        if !self.everything || self.dry_run || self.repository != "**" || self.into.is_some() {
+            return Ok(None);
+        }
+        self.check_url().await?;
+        self.ask_last_restore().await
+    }
+
+    async fn ask_last_restore(&self) -> anyhow::Result<Option<RestoreStatus>> {
+        api::with_retries(async || {
+            let response = self.node.open(Method::GET, PATH, |request| request.timeout(api::RETRY_TIMEOUT)).await;
+            let response = response.map_err(Failure::Temporary)?;
+            if self.is_only_forbidden(response.status()) {
+                return Ok(None);
+            }
+            api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
+        })
+        .await
+    }
+
+    /// Whether this user is no administrator, and gets an ordinary import.
+    fn is_only_forbidden(&self, status: StatusCode) -> bool {
+        status == StatusCode::FORBIDDEN && !self.must_restore()
+    }
+
+    /// Begins or continues a restore, and returns the number of this run; `None` if this is an ordinary import.
+    pub(super) async fn begin_restore(
+        &mut self,
+        plan: &mut ImportPlan,
+        last: Option<&RestoreStatus>,
+    ) -> anyhow::Result<Option<u64>> {
+        let is_possible = last.is_some() && (plan.is_whole || self.must_restore());
+        let export = match &plan.source.export {
+            Some(export) if is_possible => export,
+            _ if self.dry_run || !self.must_restore() => return Ok(None),
+            _ => bail!("only what `flotilla export` has written can be restored: import this without that option"),
+        };
+        let is_unfinished = last.is_some_and(|last| last.is_incomplete && last.backup.as_ref() == Some(&export.id));
+        let key = format!("{RESTORE_KEY_PREFIX}{:032x}", rand::random::<u128>());
+        let start = RestoreStart {
+            backup: export.id.clone(),
+            made_ms: plan.source.made_ms,
+            key: Digest::of(Algorithm::Sha256, key.as_bytes()),
+            is_forced: self.restore && (is_unfinished || !self.unless_in_use),
+            is_rehearsal: self.rehearsal,
+        };
+        let Some(RestoreRun { run }) = self.ask_to_begin(&start).await? else {
+            ensure!(!self.rehearsal, "this cluster is not new, so it cannot be used for a rehearsal: check --url");
+            ensure!(
+                !self.unless_in_use,
+                "nothing was restored, because this cluster is neither new nor being restored. To bring back single \
+                 repositories, import them with --repository (docs/backup.md)"
+            );
+            ensure!(!self.must_restore(), "this cluster is not new: check --url, or add --restore");
+            if last.is_some_and(|last| last.backup.is_none()) {
+                complain(
+                    "this cluster is not new, so this is an ordinary import. If it replaces a lost one, use --restore",
+                );
+            }
+            return Ok(None);
+        };
+        self.node = self.node.with_login("restore", &key);
+        plan.source.is_restore = true;
+        say(format_args!(
+            "Restoring the backup of {} (revision {}).",
+            to_second(start.made_ms / 1000),
+            start.backup.revision
+        ));
+        Ok(Some(run))
+    }
+
+    async fn ask_to_begin(&self, start: &RestoreStart) -> anyhow::Result<Option<RestoreRun>> {
+        let fill = |request: RequestBuilder| request.json(start).timeout(api::RETRY_TIMEOUT);
+        api::with_retries(async || {
+            let response = self.node.open(Method::POST, PATH, fill).await.map_err(Failure::Temporary)?;
+            if response.status() == StatusCode::PRECONDITION_FAILED || self.is_only_forbidden(response.status()) {
+                return Ok(None);
+            }
+            api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
+        })
+        .await
+    }
+
+    /// Restores what is left, and ends the restore if everything was tried.
+    pub(super) async fn restore(&self, plan: ImportPlan, registry: &Present, run: u64) -> anyhow::Result<Changed> {
+        let missing = plan.source.missing.clone();
+        let restored = tokio::select! {
+            changed = self.take_stages(plan, registry, run) => changed,
+            error = self.keep_reporting(run) => Err(error),
+        };
+        let changed = restored.context("the restore is not complete (`flotilla status` says how to continue)")?;
+        let is_incomplete = !missing.is_empty() || !changed.conflicts.is_empty();
+        self.report(run, RestoreStep::Finish { is_incomplete }).await?;
+        if is_incomplete {
+            complain("the restore has ended without the following. Correct the cause, and import again with --restore");
+        } else if self.rehearsal {
+            say("The rehearsal is complete. Backups, hooks and following stay off.");
+        } else {
+            say("The restore is complete. Backups can continue in the same archive.");
+        }
+        Ok(changed)
+    }
+
+    async fn take_stages(&self, plan: ImportPlan, registry: &Present, run: u64) -> anyhow::Result<Changed> {
+        let ImportPlan { source, images, documents, .. } = plan;
+        cache_notes::import(&self.node, &source.cache_notes).await?;
+        let mut repositories = ByRepository::new();
+        for image in images {
+            repositories.entry(image.0.repository.clone()).or_default().push(image);
+        }
+        let RestoreStatus { stage, mut has_documents, .. } = status(&self.node, "").await?;
+        if stage == RestoreStage::Documents {
+            let lacks = |(to, image): &WantedImage| image.as_ref().is_some_and(|image| !registry.has(to, image.digest));
+            let incomplete = repositories.iter().filter(|(_, images)| images.iter().any(lacks));
+            let names = Vec::from_iter(incomplete.map(|(name, _)| name.clone()));
+            self.report_each(run, &names, RestoreStep::Expect).await?;
+            has_documents = has_documents || self.apply_documents(&source, documents).await?;
+            self.report(run, RestoreStep::Open { has_documents }).await?;
+        } else if !has_documents {
+            source.missing.note("the configuration", &anyhow!("an earlier import could not apply all documents"));
+        }
+
+        let (copies, pending): (Vec<_>, Vec<_>) = pending(&self.node).await?.into_iter().partition(|it| it.is_copy);
+        let copies = Vec::from_iter(copies.into_iter().map(|repository| repository.name));
+        if is_left_to_follower(&source, registry, &repositories, &copies) {
+            self.report_each(run, &copies, RestoreStep::Complete).await?;
+        }
+        let pending = BTreeSet::from_iter(pending.into_iter().map(|repository| repository.name));
+        let of_other_backup = Vec::from_iter(pending.iter().filter(|name| !repositories.contains_key(*name)).cloned());
+        self.report_each(run, &of_other_backup, RestoreStep::Complete).await?;
+        repositories.retain(|name, _| pending.contains(name));
+        let changed = self.restore_images(&source, registry, repositories, run).await?;
+        self.tell_result(&source, registry, &changed);
+        ensure!(!source.missing.has_given_up(), "the archive or the registry was not available");
+        Ok(changed)
+    }
+
+    /// Completes one repository after the other. One that lacks something stays pending, so that the next run tries it too.
+    async fn restore_images(
+        &self,
+        source: &ImportSource,
+        registry: &Present,
+        repositories: ByRepository,
+        run: u64,
+    ) -> anyhow::Result<Changed> {
+        let first = self.first.iter().map(|pattern| glob(pattern)).collect::<Result<Vec<_>, _>>()?;
+        let urgency =
+            |name: &RepositoryName| first.iter().position(|glob| glob.is_match(name.as_str())).unwrap_or(first.len());
+        let count = repositories.values().map(|images| images.len() as u64).sum();
+        let mut present = self.present_tags().await?;
+        let mut groups = BTreeMap::<usize, Vec<_>>::new();
+        for (name, images) in repositories {
+            let tags = HashMap::from_iter(present.remove_entry(&name));
+            // A policy may admit no image without its scan.
+            groups
+                .entry(if name.holds_scans() { 0 } else { 1 + urgency(&name) })
+                .or_default()
+                .push((name, images, tags));
+        }
+
+        let progress = &ProgressBar::start("restored", Amount::Images(count));
+        let mut all = Changed::default();
+        for group in groups.into_values() {
+            let restores = stream::iter(group).map(|(name, images, tags)| async move {
+                let count = images.len();
+                let copied = self.copy_all(source, registry, images, progress).await;
+                let has_all = copied.len() == count && !registry.incomplete.lock().contains(&name);
+                let changed = self.change_tags(source, registry, copied, tags).await?;
+                if has_all && changed.conflicts.is_empty() {
+                    self.report(run, RestoreStep::Complete(vec![name])).await?;
+                }
+                anyhow::Ok(changed)
+            });
+            let mut restores = restores.buffer_unordered(PUSHES);
+            while let Some(changed) = restores.try_next().await? {
+                all.count += changed.count;
+                all.conflicts.extend(changed.conflicts);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns once the restore is no longer that of this import, or the registry stays away.
+    async fn keep_reporting(&self, run: u64) -> anyhow::Error {
+        loop {
+            tokio::time::sleep(REPORT_EVERY).await;
+            if let Err(error) = self.report(run, RestoreStep::Complete(Vec::new())).await {
+                return error;
+            }
+        }
+    }
+
+    async fn report_each(
+        &self,
+        run: u64,
+        names: &[RepositoryName],
+        step: fn(Vec<RepositoryName>) -> RestoreStep,
+    ) -> anyhow::Result<()> {
+        for part in names.chunks(REPOSITORIES_MAX) {
+            self.report(run, step(part.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    async fn report(&self, run: u64, step: RestoreStep) -> anyhow::Result<()> {
+        let reported = ReportedStep { run, step };
+        let fill = |request: RequestBuilder| request.json(&reported).timeout(REPORT_TIMEOUT);
+        api::with_retries(async || self.request(Method::POST, "/api/v1/restore/steps", fill).await).await.map(drop)
+    }
+}
+
+/// Says which repositories are `copies` of another site. If that site has none of the backup, it cannot be the successor
+/// of the one that made it, and they count as missing.
+fn is_left_to_follower(
+    source: &ImportSource,
+    registry: &Present,
+    all: &ByRepository,
+    copies: &[RepositoryName],
+) -> bool {
+    let is_here = |(to, image): &WantedImage| {
+        image.as_ref().is_some_and(|image| registry.lists(&(to.repository.clone(), image.digest)))
+    };
+    if all.values().flatten().any(is_here) {
+        let names = Vec::from_iter(copies.iter().map(ToString::to_string));
+        warn("these repositories differ from the backup, but stay as they are at the site that leads", &names);
+        return true;
+    }
+    for name in copies {
+        let reason =
+            anyhow!("it follows a site that has nothing of this backup: run `flotilla follow take-over` first");
+        source.missing.note(name, &reason);
+    }
+    false
+}

@@ -1,0 +1,149 @@
+//! `flotilla export prune`: deletes old exports.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use anyhow::ensure;
+use bytesize::ByteSize;
+use object_store::ObjectMeta;
+
+use super::catalog::Catalog;
+use super::holdings::Holdings;
+use super::layout::{ANCESTORS, EXPORTS, INDEX, PART, STALE};
+use super::store::Archive;
+use crate::terminal::output::{counted, say};
+use crate::values::timestamp::now;
+
+/// How old a blob must be to be deleted. A running export may rely on a newer one.
+const BLOB_AGE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+
+/// What was deleted.
+#[derive(serde::Serialize)]
+pub(crate) struct Pruned {
+    exports: usize,
+    blobs: u64,
+    freed_bytes: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
+}
+
+/// How many exports of the same repositories have been found, from the newest on.
+#[derive(Default)]
+struct Newer {
+    all: u32,
+    complete: u32,
+}
+
+/// As [`prune`], for the archive in a place, which must have the branch.
+pub(crate) async fn prune_at(place: &str, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
+    let archive = Archive::open(place)?;
+    if branch.is_some() {
+        Catalog::of(&archive).await?.choose(&archive, branch, None)?;
+    }
+    prune(&archive, branch, keep, dry_run).await
+}
+
+/// The files of the exports. Their names are times, but a machine may have had the wrong date, so revisions come first.
+async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
+    let mut files = archive.list(EXPORTS).await?;
+    ensure!(!files.is_empty(), "{archive} has no exports, so nothing was deleted");
+    files.sort_by(|one, other| other.location.cmp(&one.location));
+    let mut exports = Vec::new();
+    let mut rank = None;
+    for file in files {
+        let index = archive.index(file.location.as_ref()).await?;
+        // What `--after` has left out stays beside the export that was written next.
+        if !index.is_elsewhere() || rank.is_none() {
+            rank = Some((index.branch().map(str::to_owned), index.revision()));
+        }
+        exports.push((rank.clone(), file));
+    }
+    exports.sort_by(|(one, _), (other, _)| other.cmp(one));
+    Ok(exports.into_iter().map(|(_, export)| export).collect())
+}
+
+/// Deletes all but the newest `keep` exports of a branch, by default that of the last export, and says so. A dry run only
+/// says it.
+pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
+    let exports = newest_first(archive).await?;
+    let present = archive.blobs().await?;
+    let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
+    let newest = archive.index(INDEX).await?;
+    let branch = branch.or(newest.branch());
+    ensure!(keep > 0 || branch != newest.branch(), "this branch has the last export, so nothing was deleted");
+    // Releases before 0.8 did not record their cluster. Only one that was never restored can be the same.
+    let owns_unmarked = keep > 0 && newest.annotations.get(ANCESTORS).is_none_or(|ancestors| ancestors == "[]");
+    let mut used = holdings.used_by(&newest).await?;
+    let mut parts = HashMap::<_, Newer>::new();
+    let mut old = Vec::new();
+    let mut spared = 0;
+    let mut foreign = 0_usize;
+    let mut is_next_kept = false;
+    for export in exports {
+        let index = archive.index(export.location.as_ref()).await?;
+        if index.branch().map_or(!owns_unmarked, |other| Some(other) != branch) {
+            foreign += 1;
+            used.extend(holdings.used_by(&index).await?);
+            continue;
+        }
+        // An export of some repositories does not take the place of one of all.
+        let newer = parts.entry(index.annotations.get(PART).cloned()).or_default();
+        let is_recent = newer.all < keep;
+        newer.all += 1;
+        let is_kept = if index.is_elsewhere() {
+            // It belongs to the export that was written next.
+            is_recent || is_next_kept
+        } else if index.annotations.contains_key(STALE) {
+            is_recent
+        } else if newer.complete < keep && holdings.shortfall(&index).await?.is_complete() {
+            newer.complete += 1;
+            spared += u32::from(!is_recent);
+            true
+        } else {
+            is_recent
+        };
+        is_next_kept = is_kept && !index.is_elsewhere();
+        if is_kept {
+            used.extend(holdings.used_by(&index).await?);
+        } else {
+            old.push(export);
+        }
+    }
+
+    let mut unused = Vec::new();
+    for (digest, object) in present {
+        let age_ms = now().as_millis() as i64 - object.last_modified.timestamp_millis();
+        if !used.contains(&digest) && age_ms > BLOB_AGE_MS {
+            unused.push(object);
+        }
+    }
+    if !dry_run {
+        // The exports first, so that none is left without its blobs.
+        for object in old.iter().chain(&unused) {
+            archive.delete(&object.location).await?;
+        }
+        archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
+    }
+
+    let blobs = unused.len() as u64;
+    let bytes: u64 = unused.iter().map(|object| object.size).sum();
+    let pruned = Pruned { exports: old.len(), blobs, freed_bytes: bytes, dry_run };
+    let exports = counted(old.len(), "export");
+    let blobs = counted(blobs, "blob");
+    if dry_run {
+        say(format_args!("This would delete {exports} and {blobs}, and free {}.", ByteSize(bytes)));
+    } else {
+        say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
+    }
+    let kept = if dry_run { "It would keep" } else { "Kept" };
+    if foreign > 0 && keep > 0 {
+        let exports = counted(foreign, "export");
+        say(format_args!(
+            "{kept} {exports} of another cluster or history. `flotilla export prune --delete-branch` deletes them."
+        ));
+    }
+    if spared > 0 {
+        say(format_args!("{kept} {}, because newer ones are incomplete.", counted(spared, "older export")));
+    }
+    Ok(pruned)
+}
