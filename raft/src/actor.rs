@@ -146,7 +146,7 @@ pub fn current() -> Arc<str> {
     CURRENT.try_with(Arc::clone).unwrap_or_default()
 }
 
-/// Separates the account at the source from the follower in the actor of a copied change. No account has a space in its
+/// Separates the account at the source from the replica in the actor of a copied change. No account has a space in its
 /// name.
 const VIA: &str = " via ";
 

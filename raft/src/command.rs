@@ -28,8 +28,8 @@ use crate::other_clusters::ReportChange;
 use crate::pull_counts::PullReport;
 use crate::referrer::Referrer;
 use crate::rules::{Retained, RuleSet, SpaceRules};
-use crate::second_site::FollowersAction;
-use crate::secrets::{EndedRecords, HeldSecrets};
+use crate::second_site::ReplicasAction;
+use crate::secrets::{HeldSecrets, RevocationRecords};
 
 /// The largest body, in bytes, that is part of its command and is stored in rows of the state (docs/adr/0003).
 pub const INLINE_BODY_MAX: u64 = 12 * 1024;
@@ -262,7 +262,7 @@ pub enum Command {
     /// Records the secrets in the documents of earlier levels, and in their history. From level 8 on.
     AdoptAccounts {
         /// A part of the records of ended secrets.
-        ended: EndedRecords,
+        ended: RevocationRecords,
         /// The secrets of all accounts. Only the last command has them.
         held: Option<Vec<HeldSecrets>>,
     },
@@ -282,7 +282,7 @@ pub enum Command {
         retention_revision: u64,
     },
     /// Changes what is known about the sites that follow this one. From level 8 on.
-    ChangeFollowers(Box<FollowersAction>),
+    ChangeFollowers(Box<ReplicasAction>),
     /// Names all members that the cluster is meant to do without, and drains them at once. From level 8 on.
     SetSurplus(Vec<NodeId>),
     /// Records the digest of the declared documents that were applied last. From level 8 on.
@@ -622,8 +622,8 @@ impl Command {
                 _ => 0,
             },
             Self::ChangeFollowers(action) => match &**action {
-                FollowersAction::Report { added, removed, .. } => (added.len() + removed.len()) * TAG_CHANGE_BYTES,
-                FollowersAction::Forget(_) | FollowersAction::Ask | FollowersAction::SetUnsure { .. } => 0,
+                ReplicasAction::Report { added, removed, .. } => (added.len() + removed.len()) * TAG_CHANGE_BYTES,
+                ReplicasAction::Forget(_) | ReplicasAction::Ask | ReplicasAction::SetUnsure { .. } => 0,
             },
             Self::MoveTags(changes) => changes.len() * TAG_CHANGE_BYTES,
             Self::ImportTags(tags) => tags.len() * TAG_CHANGE_BYTES,

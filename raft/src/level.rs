@@ -60,7 +60,7 @@ pub(crate) const UNDO: u32 = 7;
 pub(crate) const FOLLOWS: u32 = 7;
 
 /// Revocations, and the hashes of passwords and tokens that have ended, are rows of the state.
-pub(crate) const ENDED_SECRETS: u32 = 8;
+pub(crate) const REVOKED_SECRETS: u32 = 8;
 
 /// The state records up to which revision it has forgotten versions of blocks, so that a hook can report the events
 /// that it has missed.
@@ -84,7 +84,7 @@ pub(crate) const CLOCKS: u32 = 9;
 /// and a named retention document only postpones the deletions within its own paths.
 pub(crate) const TEAMS: u32 = 9;
 
-/// The pulls of manifests and repositories are counted, and the state knows which followers cannot tell what runs.
+/// The pulls of manifests and repositories are counted, and the state knows which replicas cannot tell what runs.
 pub(crate) const PULL_COUNTS: u32 = 9;
 
 /// An undo or a rollback does not count as a push to its repository. What returns counts with the time that it had.

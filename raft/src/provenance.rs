@@ -13,9 +13,9 @@ pub enum Provenance {
     Own,
     /// The change repeats a change of another site.
     Copied(OriginalChange),
-    /// A follower made the change after comparing itself with its source, which has not reported the original change.
+    /// A replica made the change after comparing itself with its source, which has not reported the original change.
     Compared,
-    /// A follower made the change in its first comparison with the source, when it began to copy these repositories, or
+    /// A replica made the change in its first comparison with the source, when it began to copy these repositories, or
     /// a restore made it. So the change does not stand for a recent push.
     FirstComparison,
 }
@@ -51,7 +51,7 @@ pub struct ChangeNotes {
     pub deletion: Option<u64>,
 }
 
-/// The actor and the origin of a change that a follower repeats.
+/// The actor and the origin of a change that a replica repeats.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyOrigin {
     /// The account at the source, which is empty for a client without a login; `None` if the account is not known.

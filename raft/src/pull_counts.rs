@@ -18,8 +18,8 @@ pub const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The most days in a row. Only days in the future can make them more than [`COUNTED_DAYS`].
 const DAYS_MAX: usize = 2 * COUNTED_DAYS as usize;
 
-/// The most followers whose pulls of one manifest are counted. With this many, the row still needs no parts.
-const COUNTED_FOLLOWERS_MAX: usize = 100;
+/// The most replicas whose pulls of one manifest are counted. With this many, the row still needs no parts.
+const COUNTED_REPLICAS_MAX: usize = 100;
 
 /// Pulls that the state does not have yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub enum PullReport {
     },
     /// The totals of a site that follows this one. Only their increase is added, so they may be repeated.
     Follower {
-        /// The id of the follower's cluster.
+        /// The id of the replica's cluster.
         cluster: Uuid,
         /// The totals, oldest first.
         totals: Vec<DailyPulls>,
@@ -90,7 +90,7 @@ impl ManifestRequests {
     }
 }
 
-/// All pulls of a manifest at a follower on one day.
+/// All pulls of a manifest at a replica on one day.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DailyPulls {
     /// The repository.
@@ -110,20 +110,20 @@ pub struct PullCounts {
     last_ms: u64,
     /// The days with pulls, oldest first. Old days are dropped with the next pull.
     days: Vec<PullDay>,
-    /// The last total that each follower has reported.
-    followers: Vec<FollowerTotal>,
+    /// The last total that each replica has reported.
+    followers: Vec<ReplicaTotal>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct PullDay {
     day: u64,
     requests: ManifestRequests,
-    /// Pulls that are not among `requests`: those at followers, or those of all images of a repository.
+    /// Pulls that are not among `requests`: those at replicas, or those of all images of a repository.
     other_pulls: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct FollowerTotal {
+struct ReplicaTotal {
     /// See [`short_id`].
     cluster: u64,
     day: u64,
@@ -168,10 +168,10 @@ impl PullCounts {
         day.other_pulls = day.other_pulls.saturating_add(pulls);
     }
 
-    /// Adds what is new in the total of a follower. Returns by how much the pulls have increased, or `None` if nothing
-    /// has changed. Totals of days that are over for this follower, too old or in the future are ignored.
+    /// Adds what is new in the total of a replica. Returns by how much the pulls have increased, or `None` if nothing
+    /// has changed. Totals of days that are over for this replica, too old or in the future are ignored.
     pub fn add_total(&mut self, cluster: Uuid, total: &DailyPulls, now_ms: u64) -> Option<u32> {
-        let reported = FollowerTotal { cluster: short_id(cluster), day: total.time_ms / DAY_MS, pulls: total.pulls };
+        let reported = ReplicaTotal { cluster: short_id(cluster), day: total.time_ms / DAY_MS, pulls: total.pulls };
         if reported.pulls == 0 || reported.day > now_ms / DAY_MS || !is_counted(reported.day, now_ms) {
             return None;
         }
@@ -184,7 +184,7 @@ impl PullCounts {
         };
 
         self.followers.retain(|other| other.cluster != reported.cluster && is_counted(other.day, now_ms));
-        if self.followers.len() >= COUNTED_FOLLOWERS_MAX {
+        if self.followers.len() >= COUNTED_REPLICAS_MAX {
             // Without its total, a repeated report could not be recognized.
             return None;
         }

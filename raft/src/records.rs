@@ -150,9 +150,9 @@ pub enum Changed {
     ManifestPut,
     /// A manifest was removed from a repository.
     ManifestDelete,
-    /// A tag was pushed again with the same manifest. This change is only reported to followers.
+    /// A tag was pushed again with the same manifest. This change is only reported to replicas.
     TagRenew,
-    /// A blob has arrived after a manifest that names it. This change is only reported to followers. From level 8 on.
+    /// A blob has arrived after a manifest that names it. This change is only reported to replicas. From level 8 on.
     LateBlob,
 }
 
@@ -173,7 +173,7 @@ pub struct Change {
     pub actor: String,
     /// When the change was made, by the leader's clock, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Further facts about the change that followers, hooks and undos need.
+    /// Further facts about the change that replicas, hooks and undos need.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub notes: ChangeNotes,
 }
@@ -276,7 +276,7 @@ pub struct RepositoryDeletion {
     pub time_ms: u64,
     /// The actor who deleted the repository.
     pub actor: String,
-    /// If a follower has copied the deletion: its number at the source ([`ChangeNotes::deletion`]).
+    /// If a replica has copied the deletion: its number at the source ([`ChangeNotes::deletion`]).
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub at_source: Option<u64>,
 }

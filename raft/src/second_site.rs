@@ -1,17 +1,17 @@
 //! The types that commands and rows use to follow another site (docs/adr/0027 and 0030). Encoded by position.
 //!
-//! A *follower* is a site that copies repositories from another site, its *source*. Neither word refers to a Raft role
+//! A *replica* is a site that copies repositories from another site, its *source*. Neither word refers to a Raft role
 //! here. Each `follow` document has a [`FollowRecord`], which holds its [`FollowRole`] and its progress.
 
-mod followers;
 mod lead;
+mod replicas;
 
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::followers::{FollowerIdentity, FollowerRecord, FollowersAction};
 pub use self::lead::Lead;
+pub use self::replicas::{ReplicaIdentity, ReplicaRecord, ReplicasAction};
 use crate::names::{DocumentName, RepositoryName, SITE_SCANS, Tag};
 use crate::provenance::CopyOrigin;
 use crate::tag_push::TagPush;
@@ -66,14 +66,14 @@ impl FollowScope {
     }
 }
 
-/// A revision of the source, with the time of the last change up to that revision.
+/// A revision of the primary, with the time of the last change up to that revision.
 ///
 /// The time exposes a source whose disks were restored: such a source reaches the same revision with other changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SourcePosition {
-    /// The revision at the source.
+pub struct PrimaryPosition {
+    /// The revision at the primary.
     pub revision: u64,
-    /// The time of the last change up to `revision`, in milliseconds since the Unix epoch; 0 if the source knew of
+    /// The time of the last change up to `revision`, in milliseconds since the Unix epoch; 0 if the primary knew of
     /// none.
     pub changed_ms: u64,
 }
@@ -90,20 +90,20 @@ pub(crate) struct Era {
     pub(crate) previous_ms: u64,
 }
 
-/// A point in the history of the source. Unlike a bare position, the source can still recognize a mark after it has
+/// A point in the history of the primary. Unlike a bare position, the primary can still recognize a mark after it has
 /// forgotten the changes of that time, which it only keeps for `history`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryMark {
-    /// The position of the source at that point.
-    pub position: SourcePosition,
-    /// The id of the era that contains the position; 0 if the source has no era for it.
+    /// The position of the primary at that point.
+    pub position: PrimaryPosition,
+    /// The id of the era that contains the position; 0 if the primary has no era for it.
     pub era: u64,
 }
 
 /// What a site does with the repositories of a `follow` document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowRole {
-    /// The site copies the repositories from its source. Clients cannot change them.
+    /// The site copies the repositories from its primary. Clients cannot change them.
     Following,
     /// The site has stopped copying, and waits for a person. The text says why.
     Stopped(String),
@@ -111,7 +111,7 @@ pub enum FollowRole {
     HandingOver,
     /// The site takes pushes.
     Leading,
-    /// The site has images of its own, and takes pushes until a comparison with the source is accepted. If a person has
+    /// The site has images of its own, and takes pushes until a comparison with the primary is accepted. If a person has
     /// to accept the comparison, the text says why. Needs level 8.
     Joining(Option<String>),
     /// Another site has a later lead. This site deletes nothing, and waits for a person. Needs level 8.
@@ -126,7 +126,7 @@ pub enum FollowRole {
 }
 
 impl FollowRole {
-    /// Whether the repositories here are copies of what the source has or had.
+    /// Whether the repositories here are copies of what the primary has or had.
     pub fn copies(&self) -> bool {
         matches!(self, Self::Following | Self::Stopped(_))
     }
@@ -155,16 +155,16 @@ pub struct FollowRecord {
     pub since_ms: u64,
     /// The id of the other cluster; `None` until it is known.
     pub source: Option<Uuid>,
-    /// The last position of the source at which the tags here equalled the source's; `None` if there is none, as
+    /// The last position of the primary at which the tags here equalled the primary's; `None` if there is none, as
     /// during a comparison or after a hand-over.
-    pub position: Option<SourcePosition>,
-    /// Whether the tags here still equal those of the source at `position`. If not, a follower has to compare
+    pub position: Option<PrimaryPosition>,
+    /// Whether the tags here still equal those of the primary at `position`. If not, a replica has to compare
     /// everything.
     pub is_exact: bool,
-    /// Whether a comparison may delete what the source lacks: either everything here came from the source, or a person
+    /// Whether a comparison may delete what the primary lacks: either everything here came from the primary, or a person
     /// has agreed to lose the rest.
     pub may_delete: bool,
-    /// The revision at which changes of the source were last applied, or `Lead`, `TakeOver` or `Succeed` was.
+    /// The revision at which changes of the primary were last applied, or `Lead`, `TakeOver` or `Succeed` was.
     /// `Advance` and `Repeat` name it as their `base`, so neither is applied twice. `Define` also raises it when
     /// it forces a comparison.
     pub advanced: u64,
@@ -176,12 +176,12 @@ pub struct FollowRecord {
 }
 
 impl FollowRecord {
-    /// Whether this site's accounts are copies of those of the source.
+    /// Whether this site's accounts are copies of those of the primary.
     pub fn receives_accounts(&self) -> bool {
         self.role.copies() && self.standing.copies_accounts
     }
 
-    /// Whether this site follows, and has been equal to its source. A restore leaves these repositories to the follower.
+    /// Whether this site follows, and has been equal to its primary. A restore leaves these repositories to the replica.
     pub fn has_copy(&self) -> bool {
         self.role == FollowRole::Following && self.position.is_some()
     }
@@ -265,12 +265,12 @@ pub struct Standing {
     pub caches: Option<FollowScope>,
     /// Whether the document sets `accounts`.
     pub copies_accounts: bool,
-    /// All paths that have been caches at the source since this site began to follow. The repositories below these
+    /// All paths that have been caches at the primary since this site began to follow. The repositories below these
     /// paths have not been compared.
     pub source_caches: FollowScope,
-    /// The latest point in the history of the source from which anything here may have been copied.
+    /// The latest point in the history of the primary from which anything here may have been copied.
     pub known: Option<HistoryMark>,
-    /// The names of the Kubernetes clusters that report to the source.
+    /// The names of the Kubernetes clusters that report to the primary.
     pub clusters: Vec<String>,
     /// Whether the other site last answered by the rules of release 0.14.
     pub is_other_older: bool,
@@ -291,11 +291,11 @@ pub struct SavedRole {
     pub lead: Lead,
     /// The id of the other cluster.
     pub source: Option<Uuid>,
-    /// The names of the Kubernetes clusters that reported to the source.
+    /// The names of the Kubernetes clusters that reported to the primary.
     pub clusters: Vec<String>,
 }
 
-/// The tags that are known to be on their way from the source.
+/// The tags that are known to be on their way from the primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingTags {
     /// The first few tags, as `REPOSITORY:TAG`.
@@ -304,12 +304,12 @@ pub struct MissingTags {
     pub total: u64,
 }
 
-/// How far a follower is behind its source, as the follower's Raft leader last stored it.
+/// How far a replica is behind its primary, as the replica's Raft leader last stored it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowLag {
-    /// When the source last answered, in milliseconds since the Unix epoch; 0 if it never has.
+    /// When the primary last answered, in milliseconds since the Unix epoch; 0 if it never has.
     pub contact_ms: u64,
-    /// The source's revision of the last change that waits to be applied; 0 if none waits.
+    /// The primary's revision of the last change that waits to be applied; 0 if none waits.
     pub waiting_until: u64,
     /// When the first waiting change was made, in milliseconds since the Unix epoch; 0 if none waits.
     pub waiting_since_ms: u64,
@@ -317,16 +317,16 @@ pub struct FollowLag {
     pub bytes: u64,
     /// Why the last attempt failed; `None` if it did not.
     pub error: Option<String>,
-    /// Whether the error lasts until a person acts, for example because the source refuses this site's account.
+    /// Whether the error lasts until a person acts, for example because the primary refuses this site's account.
     pub is_denied: bool,
 }
 
-/// The state of one manifest or tag at the source, which the follower adopts.
+/// The state of one manifest or tag at the primary, which the replica adopts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mirrored {
-    /// The digest of a manifest, and whether the source has it (`true`) or has deleted it (`false`).
+    /// The digest of a manifest, and whether the primary has it (`true`) or has deleted it (`false`).
     Manifest(Digest, bool),
-    /// A tag, with the manifest that it points at and its last push; `None` if the source has deleted the tag.
+    /// A tag, with the manifest that it points at and its last push; `None` if the primary has deleted the tag.
     Tag(Tag, Option<(Digest, TagPush)>),
 }
 
@@ -340,7 +340,7 @@ impl Mirrored {
     }
 }
 
-/// A change that a follower repeats.
+/// A change that a replica repeats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedChange {
     /// The repository that changes.

@@ -16,10 +16,10 @@ use crate::names::DocumentName;
 
 /// The most fingerprints that are kept for one account. Beyond that, the oldest fingerprints of that account are
 /// dropped.
-pub const ENDED_MAX: usize = 4000;
+pub const REVOKED_MAX: usize = 4000;
 
-/// Spreads the numbers of a secret's marks over all 64 bits. The value is 2^64 divided by the golden ratio.
-const MARK_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+/// Spreads the numbers of a secret's entries over all 64 bits. The value is 2^64 divided by the golden ratio.
+const ENTRY_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Identifies the hash of a password or a token. A fingerprint is the same in every cluster, and reveals nothing about
 /// the hash.
@@ -27,14 +27,14 @@ const MARK_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 pub struct Fingerprint(pub [u8; 8]);
 
 impl Fingerprint {
-    /// The mark that is recorded when the secret ends or is revived, after `earlier` such changes. The first mark is
+    /// The entry that is recorded when the secret ends or is revived, after `earlier` such changes. The first entry is
     /// the fingerprint itself.
     ///
-    /// Records only grow, so two sites can merge them in any order: a secret has ended if the number of its marks is
+    /// Records only grow, so two sites can merge them in any order: a secret has ended if the number of its entries is
     /// odd.
-    pub fn mark(self, earlier: u64) -> Self {
-        let mark = u64::from_be_bytes(self.0) ^ earlier.wrapping_mul(MARK_MULTIPLIER);
-        Self(mark.to_be_bytes())
+    pub fn entry(self, earlier: u64) -> Self {
+        let entry = u64::from_be_bytes(self.0) ^ earlier.wrapping_mul(ENTRY_MULTIPLIER);
+        Self(entry.to_be_bytes())
     }
 }
 
@@ -76,18 +76,18 @@ pub struct HeldSecrets {
 /// The ended secrets and the last revocation of one account. Records can be merged in any order: the result has the
 /// later time and all fingerprints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndedRecord {
+pub struct RevocationRecord {
     /// When the account's personal tokens and sessions were last revoked, in milliseconds since the Unix epoch; 0 if
     /// never.
     pub revoked_ms: u64,
-    /// A [mark](Fingerprint::mark) for both fingerprints of each password or token that the account has lost or got
+    /// A [entry](Fingerprint::entry) for both fingerprints of each password or token that the account has lost or got
     /// back, oldest first.
     pub fingerprints: Vec<Fingerprint>,
 }
 
 /// Records by account: `user/NAME`, `robot/NAME`, `user/ISSUER/NAME`, `issuer/NAME` for all users of an issuer, or
 /// [`UNKNOWN_ACCOUNT`].
-pub type EndedRecords = BTreeMap<String, EndedRecord>;
+pub type RevocationRecords = BTreeMap<String, RevocationRecord>;
 
 /// The account under which the fingerprints of a `revocations` document are recorded, since that does not name their
 /// accounts. Such a document also lists secrets that are still valid, so a fingerprint only counts as ended if no
@@ -137,13 +137,13 @@ pub trait SecretIndex {
     /// Up to `limit` of the accounts that have a secret with this fingerprint now.
     fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError>;
 
-    /// Whether the record of any account has this mark.
-    fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError>;
+    /// Whether the record of any account has this entry.
+    fn is_recorded(&self, entry: Fingerprint) -> Result<bool, StorageError>;
 
     /// How often a secret with this fingerprint has ended or was revived.
-    fn marks(&self, fingerprint: Fingerprint) -> Result<u64, StorageError> {
+    fn entry_count(&self, fingerprint: Fingerprint) -> Result<u64, StorageError> {
         let mut count = 0;
-        while self.is_recorded(fingerprint.mark(count))? {
+        while self.is_recorded(fingerprint.entry(count))? {
             count += 1;
         }
         Ok(count)
@@ -151,11 +151,11 @@ pub trait SecretIndex {
 
     /// Whether any account has lost a secret with this fingerprint, and nobody has revived it.
     fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
-        Ok(self.marks(fingerprint)? % 2 == 1)
+        Ok(self.entry_count(fingerprint)? % 2 == 1)
     }
 
     /// Whether a secret has ended although this account has it.
-    fn has_ended_for(&self, account: &DocumentName, secret: AccountSecret) -> Result<bool, StorageError> {
+    fn is_revoked_for(&self, account: &DocumentName, secret: AccountSecret) -> Result<bool, StorageError> {
         Ok(self.has_ended(secret.named)? || (has_tokens(account) && self.has_ended(secret.plain)?))
     }
 }
@@ -168,7 +168,7 @@ pub fn has_tokens(account: &DocumentName) -> bool {
     account.kind() == DocumentKind::Robot
 }
 
-/// Whether a change of this document can end a secret or bring one back. From [`crate::level::ENDED_SECRETS`] on, only
+/// Whether a change of this document can end a secret or bring one back. From [`crate::level::REVOKED_SECRETS`] on, only
 /// commands with an [`AccountsChange`](crate::command::AccountsChange) change such a document.
 pub fn affects_secrets(document: &DocumentName) -> bool {
     matches!(

@@ -39,11 +39,13 @@ use crate::records::{
 use crate::restore::{BackupId, RestoreRecord, RestoreStage};
 use crate::rules::{Quota, Retained, RuleSet, SpaceRules};
 use crate::second_site::{
-    CopiedChange, Era, FollowLag, FollowRecord, FollowRole, FollowScope, FollowerIdentity, FollowerRecord,
-    FollowersAction, HistoryMark, Lead, Mirrored, MissingTags, SavedRole, SourcePosition, Standing,
+    CopiedChange, Era, FollowLag, FollowRecord, FollowRole, FollowScope, HistoryMark, Lead, Mirrored, MissingTags,
+    PrimaryPosition, ReplicaIdentity, ReplicaRecord, ReplicasAction, SavedRole, Standing,
 };
 use crate::second_site_records::FollowRecords;
-use crate::secrets::{AccountOrigin, AccountSecret, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms};
+use crate::secrets::{
+    AccountOrigin, AccountSecret, Fingerprint, HeldSecrets, RevocationRecord, RevocationRecords, SecretTerms,
+};
 use crate::state_machine::long_rows::Head;
 use crate::state_machine::redating::Redating;
 use crate::state_store::AppliedRow;
@@ -343,7 +345,7 @@ fn commands_and_rows_for_following_keep_their_form() {
     let name = "follow/a".parse::<crate::DocumentName>().expect("a name");
     let source = Uuid::from_u128(9);
     let scope = FollowScope(vec!["prod/**".into()]);
-    let position = Some(SourcePosition { revision: 8, changed_ms: 5 });
+    let position = Some(PrimaryPosition { revision: 8, changed_ms: 5 });
     let put = commands()
         .into_iter()
         .find_map(|(_, command)| if let Command::PutManifest(put) = command { Some(put) } else { None })
@@ -412,15 +414,15 @@ fn copy_origin() -> CopyOrigin {
     CopyOrigin { actor: Some("robot:ci".into()), notes }
 }
 
-fn follower() -> FollowerIdentity {
+fn follower() -> ReplicaIdentity {
     let scope = FollowScope(vec!["prod/**".into()]);
-    FollowerIdentity { cluster: Uuid::from_u128(8), account: "robot:b".into(), groups: vec!["sites".into()], scope }
+    ReplicaIdentity { cluster: Uuid::from_u128(8), account: "robot:b".into(), groups: vec!["sites".into()], scope }
 }
 
-pub(crate) fn follower_commands() -> Vec<Command> {
+pub(crate) fn replica_commands() -> Vec<Command> {
     let ReportChange { added, removed, .. } = report_change();
-    let report = FollowersAction::Report { key: "b".into(), follower: follower(), base: 2, added, removed };
-    let actions = [report, FollowersAction::Forget("b".into()), FollowersAction::Ask];
+    let report = ReplicasAction::Report { key: "b".into(), follower: follower(), base: 2, added, removed };
+    let actions = [report, ReplicasAction::Forget("b".into()), ReplicasAction::Ask];
     actions.map(|action| Command::ChangeFollowers(Box::new(action))).into()
 }
 
@@ -429,7 +431,7 @@ fn commands_for_two_sites_keep_their_form() {
     let name: crate::DocumentName = "follow/a".parse().expect("a name");
     let source = Uuid::from_u128(9);
     let scope = FollowScope(vec!["prod/**".into()]);
-    let position = SourcePosition { revision: 8, changed_ms: 5 };
+    let position = PrimaryPosition { revision: 8, changed_ms: 5 };
     let known = Some(HistoryMark { position, era: 7 });
     let Some((_, Command::PutManifest(put))) = commands().into_iter().find(|(_, it)| it.name() == "put-manifest")
     else {
@@ -476,7 +478,7 @@ fn commands_for_two_sites_keep_their_form() {
     golden("commands-sites", Kind::Entry, &Vec::from_iter(actions.into_iter().map(command)));
     let give_way = FollowAction::GiveWay { scope, caches: FollowScope(vec!["prod/hub/**".into()]), to: lead() };
     golden("commands-give-way", Kind::Entry, &vec![command(give_way)]);
-    golden("commands-followers", Kind::Entry, &follower_commands());
+    golden("commands-followers", Kind::Entry, &replica_commands());
 }
 
 pub(crate) fn declared_commands() -> Vec<Command> {
@@ -522,7 +524,7 @@ pub(crate) fn pull_commands() -> Vec<Command> {
     vec![
         Command::CountPulls(PullReport::Node { time_ms: 5, manifests }),
         Command::CountPulls(PullReport::Follower { cluster: Uuid::from_u128(7), totals: vec![daily_pulls()] }),
-        Command::ChangeFollowers(Box::new(FollowersAction::SetUnsure { key: "b".into(), is_unsure: true })),
+        Command::ChangeFollowers(Box::new(ReplicasAction::SetUnsure { key: "b".into(), is_unsure: true })),
     ]
 }
 
@@ -684,7 +686,7 @@ fn rows_for_two_sites_keep_their_form() {
         caches: Some(scope.clone()),
         copies_accounts: true,
         source_caches: scope.clone(),
-        known: Some(HistoryMark { position: SourcePosition { revision: 8, changed_ms: 5 }, era: 7 }),
+        known: Some(HistoryMark { position: PrimaryPosition { revision: 8, changed_ms: 5 }, era: 7 }),
         clusters: vec!["eu".into()],
         is_other_older: true,
         has_own_images: false,
@@ -701,7 +703,7 @@ fn rows_for_two_sites_keep_their_form() {
     });
     golden("row-follows-standing", Kind::Row, &FollowRecords(records.into()));
     golden("row-eras", Kind::Row, &vec![Era { began: 4, id: 7, previous_ms: 5 }]);
-    golden("row-follower", Kind::Row, &FollowerRecord { follower: follower(), revision: 4, time_ms: 5 });
+    golden("row-follower", Kind::Row, &ReplicaRecord { follower: follower(), revision: 4, time_ms: 5 });
 
     let notes = copy_origin().notes;
     let change = Change {
@@ -732,7 +734,7 @@ fn rows_for_two_sites_keep_their_form() {
 #[test]
 fn commands_and_rows_for_accounts_keep_their_form() {
     golden("row-held-secrets", Kind::Row, &account_secrets());
-    golden("row-ended", Kind::Row, &ended_record());
+    golden("row-ended", Kind::Row, &revocation_record());
     golden("commands-accounts", Kind::Entry, &account_commands());
 }
 
@@ -740,14 +742,14 @@ fn account_secrets() -> Vec<AccountSecret> {
     vec![AccountSecret { plain: Fingerprint([1; 8]), named: Fingerprint([2; 8]) }]
 }
 
-fn ended_record() -> EndedRecord {
-    EndedRecord { revoked_ms: 5, fingerprints: vec![Fingerprint([3; 8])] }
+fn revocation_record() -> RevocationRecord {
+    RevocationRecord { revoked_ms: 5, fingerprints: vec![Fingerprint([3; 8])] }
 }
 
 pub(crate) fn account_commands() -> Vec<Command> {
     let account: crate::DocumentName = "robot/ci".parse().expect("a name");
     let held = vec![HeldSecrets { account: account.clone(), secrets: account_secrets() }];
-    let ended = EndedRecords::from([("user/alice".to_owned(), ended_record())]);
+    let ended = RevocationRecords::from([("user/alice".to_owned(), revocation_record())]);
     let documents = DocumentBatch {
         changes: vec![DocumentChange { name: account, text: Some("text".into()) }],
         condition: Some(DocumentCondition::At(3)),

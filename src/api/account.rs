@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use super::documents::unconfirmed::follower_warning;
+use super::documents::unconfirmed::replica_warning;
 use super::documents::{change, put_all, refused, text_at, unavailable};
 use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -227,7 +227,7 @@ async fn change_password(
 #[post("/api/v1/account/revoke")]
 async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
-    let done = end_own_tokens(&node, &client).await?;
+    let done = revoke_own_tokens(&node, &client).await?;
     Ok(at_revision(done.revision, Freshness::Current, &done))
 }
 
@@ -235,7 +235,7 @@ async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpR
 ///
 /// # Errors
 /// 400 unless it is a person, 429 if it has just asked for this.
-pub(crate) async fn end_own_tokens(node: &Node, client: &Client) -> Result<OwnRevocation, HttpError> {
+pub(crate) async fn revoke_own_tokens(node: &Node, client: &Client) -> Result<OwnRevocation, HttpError> {
     let user = own_user(client)?;
     let revision = if client.may(Permission::Admin, None) {
         revoke(node, user).await?
@@ -282,7 +282,7 @@ fn check_pace(user: &str) -> Result<(), HttpError> {
 /// Warns of the sites that may not learn of a revocation soon. Only auditors get their names.
 async fn warnings_of_sites(node: &Node, client: &Client) -> Vec<String> {
     let warnings = match node.maintenance.followers().statuses().await {
-        Ok(followers) => Vec::from_iter(followers.iter().filter_map(follower_warning)),
+        Ok(followers) => Vec::from_iter(followers.iter().filter_map(replica_warning)),
         Err(_) => return vec!["cannot tell whether other sites have this change".to_owned()],
     };
     if warnings.is_empty() || client.may(Permission::Audit, None) {

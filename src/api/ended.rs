@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use actix_web::{HttpRequest, HttpResponse, get, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::secrets::{ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, affects_secrets};
+use flotilla_raft::secrets::{Fingerprint, REVOKED_MAX, RevocationRecord, RevocationRecords, affects_secrets};
 use flotilla_raft::{DocumentName, WholeState as _};
 use serde::{Deserialize, Serialize};
 
@@ -50,24 +50,24 @@ pub(crate) struct EndedAccount {
 }
 
 impl EndedAccount {
-    fn new(account: String, record: &EndedRecord, disabled: &BTreeSet<Fingerprint>) -> Self {
+    fn new(account: String, record: &RevocationRecord, disabled: &BTreeSet<Fingerprint>) -> Self {
         let revoked = if record.revoked_ms > 0 { Some(revocation_time(record.revoked_ms)) } else { None };
         let fingerprints = record.fingerprints.iter().map(ToString::to_string).collect();
         let disabled = record.fingerprints.iter().filter(|it| disabled.contains(it)).map(ToString::to_string).collect();
         Self { account, revoked, fingerprints, disabled }
     }
 
-    fn record(&self) -> Result<EndedRecord, String> {
+    fn record(&self) -> Result<RevocationRecord, String> {
         let is_document = self.account.parse::<DocumentName>().is_ok_and(|name| affects_secrets(&name));
         if !is_document && !self.account.strip_prefix("user/").is_some_and(is_user) {
             return Err("account: expected the name of a user, robot or issuer, such as user/alice".to_owned());
         }
-        if self.fingerprints.len() > ENDED_MAX {
-            return Err(format!("fingerprints: at most {ENDED_MAX} are allowed"));
+        if self.fingerprints.len() > REVOKED_MAX {
+            return Err(format!("fingerprints: at most {REVOKED_MAX} are allowed"));
         }
         let revoked = self.revoked.as_deref().map(duration::since_epoch).transpose();
         let fingerprints = self.fingerprints.iter().map(|text| text.parse()).collect::<Result<_, &str>>();
-        Ok(EndedRecord {
+        Ok(RevocationRecord {
             revoked_ms: revoked.map_err(|reason| format!("revoked: {reason}"))?.unwrap_or_default().as_millis() as u64,
             fingerprints: fingerprints.map_err(|reason| format!("fingerprints: {reason}"))?,
         })
@@ -109,7 +109,7 @@ pub(super) async fn add_revocations(
     let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
     let Object(EndedAccounts { accounts }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"accounts\": […]}}: {error}")))?;
-    let mut records = EndedRecords::new();
+    let mut records = RevocationRecords::new();
     let mut disabled = Vec::new();
     for (number, ended) in accounts.iter().enumerate() {
         let record = ended.record().map_err(|reason| refused(format_args!("accounts[{number}].{reason}")))?;

@@ -16,7 +16,7 @@ use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::other_clusters::followers::FollowerStatus;
+use crate::registry::other_clusters::replicas::FollowerStatus;
 #[cfg(test)]
 use crate::second_site::saved::SiteRoles;
 use crate::second_site::{FollowStatus, OnlyHere, ResumeOptions};
@@ -64,7 +64,7 @@ async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     let follows = blocking_http(move || site.statuses()).await?;
     let mut list = FollowList { follows, source_revision: None, source_cluster: None, source_error: None, followers };
     if let Some(name) = query(&request, "ask") {
-        match node.second_sites.ask_source(&document(&name)?).await {
+        match node.second_sites.ask_primary(&document(&name)?).await {
             Ok(other) => {
                 list.source_revision = Some(other.position.revision);
                 list.source_cluster = Some(other.cluster.to_string());

@@ -3,7 +3,7 @@
 use actix_web::{HttpRequest, HttpResponse, delete, get, post, web};
 use flotilla_raft::command::{RestoreAction, RestoreStart, RestoreStep};
 use flotilla_raft::restore::{BackupId, RestoreStage};
-use flotilla_raft::second_site::{HistoryMark, SourcePosition};
+use flotilla_raft::second_site::{HistoryMark, PrimaryPosition};
 use flotilla_raft::{Command, RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -237,7 +237,7 @@ async fn get_lineage(node: web::Data<Node>, request: HttpRequest) -> Result<web:
 
 fn parse_mark(text: &str) -> Option<HistoryMark> {
     let mut numbers = text.split('-').map(|number| number.parse().ok());
-    let position = SourcePosition { revision: numbers.next()??, changed_ms: numbers.next()?? };
+    let position = PrimaryPosition { revision: numbers.next()??, changed_ms: numbers.next()?? };
     Some(HistoryMark { position, era: numbers.next()?? })
 }
 

@@ -7,7 +7,7 @@ use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::json::Object;
-use flotilla_raft::second_site::{FollowRole, FollowerIdentity, Lead, SourcePosition};
+use flotilla_raft::second_site::{FollowRole, Lead, PrimaryPosition, ReplicaIdentity};
 use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, level};
 use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
@@ -26,15 +26,15 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
 use crate::node::Node;
 use crate::registry::oci::{content, past};
-use crate::registry::other_clusters::contacts::{FollowerContact, SILENT_AFTER};
+use crate::registry::other_clusters::contacts::{ReplicaContact, SILENT_AFTER};
 #[cfg(test)]
-use crate::registry::other_clusters::followers::FollowerReport;
-use crate::registry::other_clusters::followers::Followers;
+use crate::registry::other_clusters::replicas::FollowerReport;
+use crate::registry::other_clusters::replicas::Replicas;
 use crate::registry::view::{Handout, Item, Purpose, View};
-use crate::second_site::offer::{Offer, depends_on_source};
+use crate::second_site::offer::{Offer, depends_on_primary};
 use crate::second_site::offered_documents::content_digest;
 use crate::second_site::protocol::{
-    EntryKey, FollowerQuery, FormerAnswers, FormerItems, NOBODY_LEADS, SiteInfo, SourceChanges, SourceDocuments,
+    EntryKey, FormerAnswers, FormerItems, NOBODY_LEADS, ReplicaQuery, SiteInfo, SourceChanges, SourceDocuments,
     SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX, TOO_OLD,
 };
 
@@ -50,18 +50,18 @@ const PARSE_MEMORY: usize = 4;
 /// How long a request waits for changes while nothing is written.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How long a request waits for changes if the revision has moved on without any for this follower.
+/// How long a request waits for changes if the revision has moved on without any for this replica.
 const WAIT_BUSY: Duration = Duration::from_secs(1);
 
 /// The shortest pause before a waiting request looks for changes again.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// A request of a follower that has passed [`check_request`].
-struct FollowerRequest {
-    /// The part of this site that the follower asks for, and may read.
+/// A request of a replica that has passed [`check_request`].
+struct ReplicaRequest {
+    /// The part of this site that the replica asks for, and may read.
     offer: Offer,
-    /// What the follower says about itself.
-    asked: FollowerQuery,
+    /// What the replica says about itself.
+    asked: ReplicaQuery,
 }
 
 /// Registers the routes.
@@ -78,10 +78,10 @@ pub(crate) fn configure(routes: &mut impl Routes) {
         .service(source_report);
 }
 
-/// Checks the permissions of a follower, and that this is the cluster and the history that it has followed so far.
+/// Checks the permissions of a replica, and that this is the cluster and the history that it has followed so far.
 ///
 /// This needs a quorum, because a node that is cut off must not look up to date.
-async fn check_request(node: &Node, request: &HttpRequest) -> Result<FollowerRequest, HttpError> {
+async fn check_request(node: &Node, request: &HttpRequest) -> Result<ReplicaRequest, HttpError> {
     let checked = check_request_at_any_level(node, request).await?;
     if checked.offer.level < level::FLOOR { Err(too_old()) } else { Ok(checked) }
 }
@@ -90,9 +90,9 @@ fn too_old() -> HttpError {
     HttpError::conflict(format!("the site that asks {TOO_OLD}"))
 }
 
-/// As [`check_request`], but the follower may be too old for replication.
-async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Result<FollowerRequest, HttpError> {
-    let web::Query(asked) = web::Query::<FollowerQuery>::from_query(request.query_string()).map_err(refused)?;
+/// As [`check_request`], but the replica may be too old for replication.
+async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Result<ReplicaRequest, HttpError> {
+    let web::Query(asked) = web::Query::<ReplicaQuery>::from_query(request.query_string()).map_err(refused)?;
     let patterns = Vec::from_iter(asked.repositories.split(',').map(str::to_owned));
     let scope = scope(&patterns).map_err(refused)?;
     let view = View::of(request)?;
@@ -108,7 +108,7 @@ async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Resul
     if restore.is_rehearsal {
         return Err(HttpError::unavailable("it is the rehearsal of a restore, so no site may follow it"));
     }
-    // Roles, blocks and ended secrets are right at every stage. With anything else, a follower would lose what is missing.
+    // Roles, blocks and ended secrets are right at every stage. With anything else, a replica would lose what is missing.
     let is_safe = ["/site", "/documents", "/ended"].iter().any(|route| request.path().ends_with(route));
     if restore.is_locked() || (restore.is_running() && !is_safe) {
         return Err(HttpError::unavailable("it is being restored from a backup"));
@@ -130,16 +130,16 @@ async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Resul
         if offer.has_history(&asked, applied)? == Some(false) {
             return Err(diverged("its history has changed, so its disks must have been restored from a backup"));
         }
-        Ok(FollowerRequest { offer, asked })
+        Ok(ReplicaRequest { offer, asked })
     })
     .await
 }
 
-/// Describes the follower that has sent a request.
-fn identity(request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Result<FollowerIdentity, HttpError> {
+/// Describes the replica that has sent a request.
+fn identity(request: &HttpRequest, offer: &Offer, asked: &ReplicaQuery) -> Result<ReplicaIdentity, HttpError> {
     let client = client(request)?;
     let account = client.name().to_string();
-    Ok(FollowerIdentity {
+    Ok(ReplicaIdentity {
         cluster: asked.follower,
         account,
         groups: client.identity.groups.clone(),
@@ -147,11 +147,11 @@ fn identity(request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Resu
     })
 }
 
-/// Records in memory what a follower says about itself. Operators see it, but it never changes a role.
-fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &FollowerQuery) -> Result<(), HttpError> {
+/// Records in memory what a replica says about itself. Operators see it, but it never changes a role.
+fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &ReplicaQuery) -> Result<(), HttpError> {
     let follower = identity(request, offer, asked)?;
-    let key = Followers::key(&follower);
-    let mut contact = FollowerContact {
+    let key = Replicas::key(&follower);
+    let mut contact = ReplicaContact {
         follower,
         revision: asked.reached,
         lag_seconds: asked.lag.unwrap_or(0),
@@ -159,12 +159,12 @@ fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &Fol
         reported: asked.reported.unwrap_or(0),
         is_older: false,
     };
-    // The requests of one follower may overtake each other, so these revisions never go back.
+    // The requests of one replica may overtake each other, so these revisions never go back.
     if let Some(last) = node.maintenance.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
         contact.blocks_revision = contact.blocks_revision.max(last.contact.blocks_revision);
         contact.reported = contact.reported.max(last.contact.reported);
     }
-    node.maintenance.contacts().hear_follower(key, contact);
+    node.maintenance.contacts().hear_replica(key, contact);
     Ok(())
 }
 
@@ -183,13 +183,13 @@ pub(super) async fn json_body<T: DeserializeOwned + Send + 'static>(
     Ok((value, reserved))
 }
 
-/// For followers: describes this site.
+/// For replicas: describes this site.
 ///
-/// On all routes for followers, 412 means that this is not the cluster or the history that the request names.
-#[cfg_attr(test, utoipa::path(params(FollowerQuery), responses((status = 200, body = SiteInfo))))]
+/// On all routes for replicas, 412 means that this is not the cluster or the history that the request names.
+#[cfg_attr(test, utoipa::path(params(ReplicaQuery), responses((status = 200, body = SiteInfo))))]
 #[get("/api/v1/source/site")]
 async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SiteInfo>, HttpError> {
-    let FollowerRequest { offer, asked } = check_request_at_any_level(&node, &request).await?;
+    let ReplicaRequest { offer, asked } = check_request_at_any_level(&node, &request).await?;
     let is_too_old = offer.level < level::FLOOR;
     if asked.lag.is_some() && !is_too_old {
         record_contact(&node, &request, &offer, &asked)?;
@@ -200,9 +200,9 @@ async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<we
     if is_too_old && !site.claims_lead() { Err(too_old()) } else { Ok(web::Json(site)) }
 }
 
-/// For followers: waits up to five seconds for the changes after a position. Without `documents`, it does not wait.
+/// For replicas: waits up to five seconds for the changes after a position. Without `documents`, it does not wait.
 #[cfg_attr(test, utoipa::path(
-    params(FollowerQuery, ("asked" = Option<u64>, Query, description = "From the last response")),
+    params(ReplicaQuery, ("asked" = Option<u64>, Query, description = "From the last response")),
     responses(
         (status = 200, body = SourceChanges),
         (status = 409, description = "The site that asks is too old, or this site follows it"),
@@ -211,7 +211,7 @@ async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<we
 ))]
 #[get("/api/v1/source/changes")]
 async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceChanges>, HttpError> {
-    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
+    let ReplicaRequest { offer, asked } = check_request(&node, &request).await?;
     let began = Instant::now();
     let first = asked.position().ok_or_else(|| refused("revision is required"))?;
     record_contact(&node, &request, &offer, &asked)?;
@@ -246,8 +246,8 @@ async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<w
 /// The response with the changes after a position, up to the revision `applied` at most. Does blocking I/O.
 fn changes_after(
     offer: &Offer,
-    asked: &FollowerQuery,
-    after: SourcePosition,
+    asked: &ReplicaQuery,
+    after: PrimaryPosition,
     applied: u64,
     now_ms: u64,
 ) -> Result<SourceChanges, HttpError> {
@@ -264,7 +264,7 @@ fn changes_after(
     if found.terms.waits_for_you() {
         return Ok(found);
     }
-    if relation.is_some_and(depends_on_source) {
+    if relation.is_some_and(depends_on_primary) {
         return Err(HttpError::conflict(NOBODY_LEADS));
     }
 
@@ -284,7 +284,7 @@ fn changes_after(
         ));
     }
 
-    // The follower may only accept a hand-over once it has been sent every change from before pushes were paused.
+    // The replica may only accept a hand-over once it has been sent every change from before pushes were paused.
     found.hands_over = relation.is_some_and(|record| {
         record.role == FollowRole::HandingOver
             && record.since <= found.position.revision
@@ -293,9 +293,9 @@ fn changes_after(
     Ok(found)
 }
 
-/// For followers: lists the manifests and tags as they are now.
+/// For replicas: lists the manifests and tags as they are now.
 #[cfg_attr(test, utoipa::path(
-    params(FollowerQuery, ("after" = Option<String>, Query, description = "The last entry of the page before, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`")),
+    params(ReplicaQuery, ("after" = Option<String>, Query, description = "The last entry of the page before, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`")),
     responses((status = 200, body = SourceInventory)),
 ))]
 #[get("/api/v1/source/inventory")]
@@ -314,9 +314,9 @@ async fn source_inventory(
     Ok(web::Json(SourceInventory { entries }))
 }
 
-/// For followers: returns a manifest, even a blocked one or one that is only kept for history.
+/// For replicas: returns a manifest, even a blocked one or one that is only kept for history.
 #[cfg_attr(test, utoipa::path(
-    params(FollowerQuery, ("repository" = String, Query), ("digest" = String, Query)),
+    params(ReplicaQuery, ("repository" = String, Query), ("digest" = String, Query)),
     responses((status = 200, body = SourceManifest), (status = 404, description = "It, or a part of it, is no longer kept")),
 ))]
 #[get("/api/v1/source/manifest")]
@@ -334,9 +334,9 @@ async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<
     Ok(web::Json(SourceManifest { content, ..manifest }))
 }
 
-/// For followers: lists the blocks and accounts, or returns the texts of some.
+/// For replicas: lists the blocks and accounts, or returns the texts of some.
 #[cfg_attr(test, utoipa::path(
-    params(FollowerQuery, ("name" = Option<String>, Query, description = "`KIND/NAME`. May be repeated 20 times")),
+    params(ReplicaQuery, ("name" = Option<String>, Query, description = "`KIND/NAME`. May be repeated 20 times")),
     responses((status = 200, body = SourceDocuments)),
 ))]
 #[get("/api/v1/source/documents")]
@@ -398,9 +398,9 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
     Ok(found)
 }
 
-/// For followers that copy the accounts: lists the revocations, and the fingerprints of the secrets that have been revoked.
+/// For replicas that copy the accounts: lists the revocations, and the fingerprints of the secrets that have been revoked.
 #[cfg_attr(test, utoipa::path(
-    params(FollowerQuery, ("after" = Option<String>, Query, description = "The last account of the previous page")),
+    params(ReplicaQuery, ("after" = Option<String>, Query, description = "The last account of the previous page")),
     responses((status = 200, body = SourceEnded)),
 ))]
 #[get("/api/v1/source/ended")]
@@ -415,8 +415,8 @@ async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web
     blocking_http(move || offer.ended(records).map(web::Json)).await
 }
 
-/// For followers: says which of their images and documents this site has had. It changes nothing.
-#[cfg_attr(test, utoipa::path(params(FollowerQuery), request_body = FormerItems, responses((status = 200, body = FormerAnswers))))]
+/// For replicas: says which of their images and documents this site has had. It changes nothing.
+#[cfg_attr(test, utoipa::path(params(ReplicaQuery), request_body = FormerItems, responses((status = 200, body = FormerAnswers))))]
 #[post("/api/v1/source/former")]
 async fn source_former(
     node: web::Data<Node>,
@@ -437,7 +437,7 @@ async fn source_former(
 /// For a replica that has taken over: stops pushes to the repositories that it has followed, until an administrator runs
 /// `flotilla follow take-over` here. Each account can do this once.
 #[cfg_attr(test, utoipa::path(
-    params(FollowerQuery, ("number" = u32, Query, description = "The number of the replica's take-over")),
+    params(ReplicaQuery, ("number" = u32, Query, description = "The number of the replica's take-over")),
     responses(
         (status = 204, description = "Pushes have stopped"),
         (status = 409, description = "A `follow` document decides this, or an administrator has overruled this account"),
@@ -445,7 +445,7 @@ async fn source_former(
 ))]
 #[post("/api/v1/source/take-over")]
 async fn give_way(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
+    let ReplicaRequest { offer, asked } = check_request(&node, &request).await?;
     // With a larger number, no later take-over might be able to exceed it.
     let number = query(&request, "number").and_then(|number| number.parse::<u32>().ok());
     let lead = Lead {
@@ -460,9 +460,9 @@ async fn give_way(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRes
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// For followers: reports what runs and what was pulled there. Retention spares these images for up to 30 days.
+/// For replicas: reports what runs and what was pulled there. Retention spares these images for up to 30 days.
 #[cfg_attr(test, utoipa::path(
-    params(FollowerQuery),
+    params(ReplicaQuery),
     request_body = FollowerReport,
     responses((status = 204, description = "It is stored"), (status = 409, description = "There are too many followers")),
 ))]
@@ -472,7 +472,7 @@ async fn source_report(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let FollowerRequest { offer, asked } = check_request(&node, &request).await?;
+    let ReplicaRequest { offer, asked } = check_request(&node, &request).await?;
     let (report, _memory) = json_body(&node, &request, payload, REPORT_MAX).await?;
     node.maintenance.followers().receive(identity(&request, &offer, &asked)?, report).await?;
     record_contact(&node, &request, &offer, &asked)?;

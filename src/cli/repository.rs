@@ -263,8 +263,8 @@ impl Delete {
             node.send(Method::GET, &format!("/v2/{name}/tags/list?stored=true&n=1"), |request| request).await?;
         }
         if let Err(refusal) = tag::check_changeable(node, name).await {
-            let is_followed = self.erase && refusal.to_string().ends_with("(DENIED)") && is_follower(node).await?;
-            return if is_followed { self.show_plan_at_follower(name) } else { Err(refusal) };
+            let is_followed = self.erase && refusal.to_string().ends_with("(DENIED)") && is_replica(node).await?;
+            return if is_followed { self.show_plan_at_replica(name) } else { Err(refusal) };
         }
         let tags = tag::tags_in(node, name, None).await?;
         tag::check_deletion(node, name, &tags).await?;
@@ -278,7 +278,7 @@ impl Delete {
     }
 
     /// The tags of a followed repository cannot be deleted, but --erase still drops its history.
-    fn show_plan_at_follower(&self, name: &RepositoryName) -> anyhow::Result<()> {
+    fn show_plan_at_replica(&self, name: &RepositoryName) -> anyhow::Result<()> {
         let plan = json!({ "repository": name, "tags": [], "erases": true, "only_history": true, "dry_run": true });
         self.query.show(&plan, |_| {
             format!("This would only erase what the other site has deleted from {name}. The images that it still has would stay.")
@@ -292,7 +292,7 @@ impl Delete {
 }
 
 /// Whether this site has repositories that are read-only because of another site.
-async fn is_follower(node: &Node) -> anyhow::Result<bool> {
+async fn is_replica(node: &Node) -> anyhow::Result<bool> {
     let (list, _): (FollowList, _) = node.get("/api/v1/follows").await?;
     Ok(list.follows.iter().any(|follow| !follow.takes_pushes))
 }

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use flotilla_raft::command::{AccountsChange, DocumentBatch};
 use flotilla_raft::restore::RestoreStage;
 use flotilla_raft::secrets::{
-    AccountOrigin, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms, affects_secrets,
+    AccountOrigin, Fingerprint, HeldSecrets, RevocationRecord, RevocationRecords, SecretTerms, affects_secrets,
 };
 use flotilla_raft::{Command, Consensus, DocumentChange, DocumentKind, Registry, WholeState as _};
 use flotilla_storage::StorageError;
@@ -98,7 +98,7 @@ pub(crate) async fn revocation(consensus: &Consensus, user: &str, by: RevokedBy)
 /// There is no quorum, or the data is damaged.
 pub(crate) async fn addition(
     consensus: &Consensus,
-    ended: EndedRecords,
+    ended: RevocationRecords,
     disabled: Vec<Fingerprint>,
 ) -> anyhow::Result<Command> {
     adopt(consensus).await?;
@@ -114,7 +114,7 @@ pub(crate) async fn addition(
 pub(crate) async fn records_after(
     consensus: &Consensus,
     after: String,
-) -> Result<Vec<(String, EndedRecord)>, StorageError> {
+) -> Result<Vec<(String, RevocationRecord)>, StorageError> {
     let registry = consensus.registry().clone();
     blocking(move || {
         if !registry.has_adopted_accounts()? {
@@ -123,7 +123,7 @@ pub(crate) async fn records_after(
         }
         let mut part = Vec::new();
         let mut total = 0;
-        registry.each_ended_record(&after, |account, record| {
+        registry.each_revocation_record(&after, |account, record| {
             total += weight(record.fingerprints.len());
             part.push((account, record));
             total < PART_WEIGHT
@@ -171,7 +171,7 @@ pub(crate) async fn adopt(consensus: &Consensus) -> anyhow::Result<()> {
     let held = history.all_held();
     let parts = in_parts(history.records, |(_, record)| record.fingerprints.len());
     let parts = parts.into_iter().map(|part| Command::AdoptAccounts { ended: part.into_iter().collect(), held: None });
-    for command in parts.chain([Command::AdoptAccounts { ended: EndedRecords::new(), held: Some(held) }]) {
+    for command in parts.chain([Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(held) }]) {
         consensus.propose(Uuid::new_v4(), command).await?.result?;
     }
     consensus.read_barrier().await?;

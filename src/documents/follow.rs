@@ -88,7 +88,7 @@ impl Follow {
     }
 }
 
-/// Reads the repositories of a follower.
+/// Reads the repositories of a replica.
 ///
 /// # Errors
 /// What is wrong with them.

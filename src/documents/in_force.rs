@@ -227,7 +227,7 @@ impl InForce {
             Some(Err(_)) => return Ok(None),
             None => Revocations::default(),
         };
-        revocations.add_times(&registry.ended_records()?);
+        revocations.add_times(&registry.revocation_records()?);
         Ok(Some(Arc::new(revocations)))
     }
 

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::access::{AccessRules, LIST_MAX, Permission};
-use super::source::MARK;
+use super::source::SOURCE_COMMENT;
 use super::{InvalidDocument, yaml};
 use crate::values::syntax::or_empty;
 
@@ -176,7 +176,7 @@ impl MemberRule {
 }
 
 fn source_comments(text: &str) -> Vec<&str> {
-    text.lines().filter(|line| line.starts_with(MARK)).collect()
+    text.lines().filter(|line| line.starts_with(SOURCE_COMMENT)).collect()
 }
 
 /// A list that is valid in YAML and in JSON.

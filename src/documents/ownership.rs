@@ -12,7 +12,7 @@ use super::access::{AccessRules, Permission};
 use super::account::team_in;
 use super::in_force::InForce;
 use super::retention::RetentionRules;
-use super::source::{MARK, source_in, text_in_force};
+use super::source::{SOURCE_COMMENT, source_in, text_in_force};
 use super::teams::{Team, Teams};
 use super::{Document, InvalidDocument};
 
@@ -175,7 +175,7 @@ impl Ownership<'_> {
         }
         // Rules in earlier versions of documents, in Git or in a backup may still name a robot that was deleted.
         let was_used = self.registry.document_version(name, None)?.is_some()
-            || !self.registry.ended_record(name.as_str())?.fingerprints.is_empty();
+            || !self.registry.revocation_record(name.as_str())?.fingerprints.is_empty();
         if was_used { refused(unavailable(name, team)) } else { Ok(team) }
     }
 
@@ -253,10 +253,10 @@ fn check_source(name: &DocumentName, current: Option<&str>) -> Result<(), Owners
 
 fn check_text(document: &Document, current: Option<&str>) -> Result<(), OwnershipError> {
     let Document { name, text, references, .. } = document;
-    if text.contains(MARK) {
+    if text.contains(SOURCE_COMMENT) {
         return refused(format!(
             "{name}: only administrators can name a source; remove the lines with “{}”",
-            MARK.trim()
+            SOURCE_COMMENT.trim()
         ));
     }
     // An owner must be able to take rights out of a larger document that an administrator has applied.

@@ -10,7 +10,7 @@ use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::source::{CHART_SOURCE, MARK, SyncError, SyncPlan, has_source, listed, source_in, text_in_force};
+use super::source::{CHART_SOURCE, SOURCE_COMMENT, SyncError, SyncPlan, has_source, listed, source_in, text_in_force};
 use super::{DOCUMENT_MAX, Document};
 use crate::values::escape;
 
@@ -224,7 +224,7 @@ impl PipelineRun<'_> {
 
 /// What precedes the pipeline. Every release removes a line with this beginning along with the source.
 fn comment(name: &DocumentName) -> String {
-    format!("{MARK}{name} got it from ")
+    format!("{SOURCE_COMMENT}{name} got it from ")
 }
 
 /// Whether it is the document without a name of the settings, the access rules or the retention rules.

@@ -1,4 +1,4 @@
-//! Reduces a block or an account of a later release to what an earlier one can read, so that it does not stop a follower.
+//! Reduces a block or an account of a later release to what an earlier one can read, so that it does not stop a replica.
 
 use flotilla_raft::{DocumentKind, DocumentName};
 use serde_json::{Map, Value};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::{Document, parse_stored};
 use crate::values::tree;
 
-/// The fields of a block that every release with followers knows.
+/// The fields of a block that every release with replicas knows.
 const BLOCK_FIELDS: [&str; 7] = ["kind", "name", "image", "reason", "digests", "unresolved", "former_tags"];
 
 /// A document in a form that all nodes understand at this level, and that allows no more than the original; `None` if there is no

@@ -33,7 +33,7 @@ pub(crate) fn beneath_git(registry: &Registry, restored: &mut Vec<Document>) -> 
                     && sources.contains(&source) =>
             {
                 let declared = version.text.unwrap_or_default();
-                if let Some(merged) = without_ended_secrets(registry, &declared, &document)? {
+                if let Some(merged) = without_revoked_secrets(registry, &declared, &document)? {
                     restored.push(merged);
                     continue;
                 }
@@ -64,7 +64,7 @@ pub(crate) fn keep_declared_secrets(
         let current = text_in_force(registry, name)?.unwrap_or_default();
         let Some(source) = source_in(name, &current) else { continue };
         for secret in secrets_in(name, &current).unwrap_or_default() {
-            if !secrets.contains(&secret) && !registry.has_ended_for(name, secret)? {
+            if !secrets.contains(&secret) && !registry.is_revoked_for(name, secret)? {
                 let reason =
                     format!("it stays as the source {source} declares it, because the backup lacks its current secret");
                 kept.push(SyncWarning { document: name.clone(), reason });
@@ -93,14 +93,14 @@ fn source_of(name: &DocumentName, version: &DocumentVersion) -> Option<String> {
 }
 
 /// A declared account without its ended secrets, or with those of the backup if none is left; `None` if none has ended.
-fn without_ended_secrets(
+fn without_revoked_secrets(
     registry: &Registry,
     declared: &str,
     backup: &Document,
 ) -> Result<Option<Document>, StorageError> {
     let mut ended = Vec::new();
     for secret in secrets_in(&backup.name, declared).unwrap_or_default() {
-        if registry.has_ended_for(&backup.name, secret)? && !Bug::RestoreTrustsGit.is_planted() {
+        if registry.is_revoked_for(&backup.name, secret)? && !Bug::RestoreTrustsGit.is_planted() {
             ended.push(secret);
         }
     }

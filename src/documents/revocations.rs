@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _, UNKNOWN_ACCOUNT};
+use flotilla_raft::secrets::{Fingerprint, RevocationRecord, RevocationRecords, SecretIndex as _, UNKNOWN_ACCOUNT};
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -96,7 +96,7 @@ impl Revocations {
     }
 
     /// Adds the revocations in rows of the state.
-    pub(super) fn add_times(&mut self, records: &EndedRecords) {
+    pub(super) fn add_times(&mut self, records: &RevocationRecords) {
         for (account, record) in records.iter().filter(|(_, record)| record.revoked_ms > 0) {
             let last_ms = match account.split_once('/') {
                 Some(("user", name)) => self.users.entry(name.to_owned()).or_default(),
@@ -108,20 +108,20 @@ impl Revocations {
     }
 
     /// What the document adds to the rows of the state.
-    pub(super) fn records(&self) -> EndedRecords {
-        let mut records = EndedRecords::new();
+    pub(super) fn records(&self) -> RevocationRecords {
+        let mut records = RevocationRecords::new();
         for (name, &revoked_ms) in &self.users {
-            records.insert(format!("user/{name}"), EndedRecord { revoked_ms, fingerprints: Vec::new() });
+            records.insert(format!("user/{name}"), RevocationRecord { revoked_ms, fingerprints: Vec::new() });
         }
         let fingerprints = Vec::from_iter(self.declared.iter().filter_map(|text| text.parse().ok()));
-        records.insert(UNKNOWN_ACCOUNT.to_owned(), EndedRecord { revoked_ms: 0, fingerprints });
+        records.insert(UNKNOWN_ACCOUNT.to_owned(), RevocationRecord { revoked_ms: 0, fingerprints });
         records
     }
 
     /// Whether the document has anything that the rows of the state lack. Does blocking I/O.
     pub(crate) fn adds_to(&self, registry: &Registry) -> Result<bool, StorageError> {
         for (account, record) in self.records() {
-            if record.revoked_ms > registry.ended_record(&account)?.revoked_ms {
+            if record.revoked_ms > registry.revocation_record(&account)?.revoked_ms {
                 return Ok(true);
             }
             for fingerprint in record.fingerprints {
@@ -167,7 +167,7 @@ impl Revocations {
     }
 
     /// As much of some records as a document can hold: the newest revocations, and the newest fingerprints of each account.
-    fn text_of_records(records: &EndedRecords) -> anyhow::Result<String> {
+    fn text_of_records(records: &RevocationRecords) -> anyhow::Result<String> {
         let mut shown = Self::default();
         shown.add_times(records);
         shown.users.retain(|name, _| is_user(name));
@@ -202,7 +202,7 @@ pub(crate) fn shown_text(registry: &Registry, stored: Option<String>) -> Result<
     if is_unreadable || !registry.has_adopted_accounts()? {
         return Ok(stored);
     }
-    let records = registry.ended_records()?;
+    let records = registry.revocation_records()?;
     if records.is_empty() && stored.is_none() {
         return Ok(None);
     }
@@ -215,7 +215,7 @@ pub(crate) fn revocation_time(revoked_ms: u64) -> String {
 }
 
 /// Accounts take turns, so that the many fingerprints of one do not displace the few of another.
-fn newest_fingerprints(records: &EndedRecords) -> BTreeSet<Fingerprint> {
+fn newest_fingerprints(records: &RevocationRecords) -> BTreeSet<Fingerprint> {
     let mut lists = Vec::from_iter(records.values().map(|record| record.fingerprints.iter().rev()));
     let mut found = BTreeSet::new();
     while !lists.is_empty() {
@@ -267,7 +267,7 @@ mod tests {
     fn the_revocation_of_an_issuer_covers_its_users() {
         let mut revocations = revoked("corp/alice", NOW_MS);
         revocations
-            .add_times(&[("issuer/corp".to_owned(), EndedRecord { revoked_ms: 5, fingerprints: vec![] })].into());
+            .add_times(&[("issuer/corp".to_owned(), RevocationRecord { revoked_ms: 5, fingerprints: vec![] })].into());
         let clients = ["user:corp/Alice", "user:corp/bob", "user:corp", "user:other/bob"];
         assert_eq!(clients.map(|client| revocations.last_ms(client)), [NOW_MS, 5, 0, 0]);
     }
@@ -275,16 +275,16 @@ mod tests {
     #[test]
     fn any_number_of_rows_is_shown_as_a_valid_document() {
         let fingerprint = |number: u64| Fingerprint(number.to_be_bytes());
-        let mut records = EndedRecords::new();
+        let mut records = RevocationRecords::new();
         for number in 1..=1000 {
-            let record = EndedRecord { revoked_ms: number, fingerprints: Vec::new() };
+            let record = RevocationRecord { revoked_ms: number, fingerprints: Vec::new() };
             records.insert(format!("user/corp/{number:x>200}"), record);
         }
         records.insert(
             "robot/a".into(),
-            EndedRecord { revoked_ms: 0, fingerprints: (1..=4000).map(fingerprint).collect() },
+            RevocationRecord { revoked_ms: 0, fingerprints: (1..=4000).map(fingerprint).collect() },
         );
-        records.insert("user/b".into(), EndedRecord { revoked_ms: u64::MAX, fingerprints: vec![fingerprint(0)] });
+        records.insert("user/b".into(), RevocationRecord { revoked_ms: u64::MAX, fingerprints: vec![fingerprint(0)] });
         let text = Revocations::text_of_records(&records).unwrap();
         assert!(text.len() <= DOCUMENT_MAX);
         let shown = Revocations::parse(&text).unwrap();

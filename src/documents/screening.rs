@@ -49,10 +49,10 @@ impl Screened {
         let history = if registry.has_adopted_accounts()? { None } else { Some(SecretHistory::read(registry)?) };
         let (index, unknown): (&dyn SecretIndex, _) = match &history {
             Some(history) => (history, history.records.get(UNKNOWN_ACCOUNT).cloned().unwrap_or_default()),
-            None => (registry, registry.ended_record(UNKNOWN_ACCOUNT)?),
+            None => (registry, registry.revocation_record(UNKNOWN_ACCOUNT)?),
         };
         if !terms.revives {
-            let found = screened.ended_under_other_names(registry, index, &unknown.fingerprints)?;
+            let found = screened.revoked_under_other_names(registry, index, &unknown.fingerprints)?;
             screened.leave_out(registry, &found)?;
         }
         for _ in 0..ROUNDS_MAX {
@@ -77,7 +77,7 @@ impl Screened {
 
     /// Earlier releases only recorded a token together with the name of its robot. To recognize one after a rename, this tries
     /// the names of all robots.
-    fn ended_under_other_names(
+    fn revoked_under_other_names(
         &self,
         registry: &Registry,
         index: &dyn SecretIndex,

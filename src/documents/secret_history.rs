@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::secrets::{
-    AccountSecret, ENDED_MAX, EndedRecords, Fingerprint, HeldSecrets, SecretIndex, UNKNOWN_ACCOUNT, has_tokens,
+    AccountSecret, Fingerprint, HeldSecrets, REVOKED_MAX, RevocationRecords, SecretIndex, UNKNOWN_ACCOUNT, has_tokens,
 };
 use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
@@ -17,7 +17,7 @@ use super::revocations::Revocations;
 #[derive(Default)]
 pub(super) struct SecretHistory {
     /// What has been revoked.
-    pub(super) records: EndedRecords,
+    pub(super) records: RevocationRecords,
     held: BTreeMap<DocumentName, Vec<AccountSecret>>,
     holders: BTreeMap<Fingerprint, Vec<DocumentName>>,
     ended: BTreeSet<Fingerprint>,
@@ -27,12 +27,12 @@ impl SecretHistory {
     /// Reads all versions of all accounts. Does blocking I/O.
     pub(super) fn read(registry: &Registry) -> Result<Self, StorageError> {
         let mut history = Self::default();
-        let mut revocations = EndedRecords::new();
+        let mut revocations = RevocationRecords::new();
         for name in registry.document_names()? {
             if is_account(&name) {
                 history.add_account(&name, &versions(registry, &name)?);
             } else if name.kind() == DocumentKind::Issuer {
-                if let Some(time_ms) = login_ended_ms(registry, &name)? {
+                if let Some(time_ms) = login_revoked_ms(registry, &name)? {
                     history.records.entry(name.to_string()).or_default().revoked_ms = time_ms;
                 }
             } else if name.kind() == DocumentKind::Revocations {
@@ -65,7 +65,7 @@ impl SecretHistory {
     }
 
     /// Adds the records of the document `revocations`, and removes the tokens that have only moved to another robot.
-    fn complete(&mut self, revocations: EndedRecords) {
+    fn complete(&mut self, revocations: RevocationRecords) {
         for account in self.held.keys().filter(|account| has_tokens(account)) {
             if let Some(record) = self.records.get_mut(account.as_str()) {
                 let lost = record.fingerprints.chunks(2).filter(|pair| !self.holders.contains_key(&pair[0]));
@@ -75,7 +75,7 @@ impl SecretHistory {
         for (account, mut record) in revocations {
             if account == UNKNOWN_ACCOUNT {
                 record.fingerprints.retain(|fingerprint| !self.holders.contains_key(fingerprint));
-                record.fingerprints.drain(..record.fingerprints.len().saturating_sub(ENDED_MAX));
+                record.fingerprints.drain(..record.fingerprints.len().saturating_sub(REVOKED_MAX));
                 self.records.insert(account, record);
             } else {
                 self.records.entry(account).or_default().revoked_ms = record.revoked_ms;
@@ -114,7 +114,7 @@ fn readable_revocations(registry: &Registry, name: &DocumentName) -> Result<Revo
 }
 
 /// When an issuer was deleted or lost its `login`, in milliseconds since the Unix epoch; `None` if it has one, or never had.
-fn login_ended_ms(registry: &Registry, issuer: &DocumentName) -> Result<Option<u64>, StorageError> {
+fn login_revoked_ms(registry: &Registry, issuer: &DocumentName) -> Result<Option<u64>, StorageError> {
     let mut ended_ms = None;
     let mut before = None;
     while let Some((revision, version)) = registry.document_version(issuer, before)? {

@@ -16,7 +16,7 @@ use super::{DOCUMENT_MAX, Document, InvalidDocument};
 const NAME_MAX: usize = 500;
 
 /// The beginning of the comments about a source.
-pub(super) const MARK: &str = "# flotilla: the source of ";
+pub(super) const SOURCE_COMMENT: &str = "# flotilla: the source of ";
 
 /// What follows the name of a source in a copy. A source of this site with the same name may have other documents.
 const ELSEWHERE: &str = " at another site";
@@ -161,7 +161,7 @@ pub(crate) fn has_source(name: &DocumentName) -> bool {
 
 /// What precedes the source. It has the name of the document, so that a copy under another name belongs to no source.
 fn comment(name: &DocumentName) -> String {
-    format!("{MARK}{name} is ")
+    format!("{SOURCE_COMMENT}{name} is ")
 }
 
 fn source_of(registry: &Registry, name: &DocumentName) -> Result<Option<String>, StorageError> {
@@ -199,12 +199,12 @@ pub(super) fn text_in_force(registry: &Registry, name: &DocumentName) -> Result<
 
 /// The text of a document without the comments about its source.
 pub(crate) fn without_source(text: &str) -> String {
-    text.split_inclusive('\n').filter(|line| !line.starts_with(MARK)).collect()
+    text.split_inclusive('\n').filter(|line| !line.starts_with(SOURCE_COMMENT)).collect()
 }
 
 /// A new text for a document, with the comments about the source of the former one.
 pub(crate) fn keeping_source(text: &str, former: &str) -> String {
-    let comments = Vec::from_iter(former.lines().filter(|line| line.starts_with(MARK)));
+    let comments = Vec::from_iter(former.lines().filter(|line| line.starts_with(SOURCE_COMMENT)));
     if comments.is_empty() {
         return text.to_owned();
     }

@@ -12,7 +12,7 @@ use super::excerpts::Pod;
 use crate::values::timestamp::rfc3339;
 
 /// The reason in a `Ready` condition that a node has set to false.
-const MARK: &str = "FlotillaNodeUnreachable";
+const UNREACHABLE_REASON: &str = "FlotillaNodeUnreachable";
 
 /// A pod, as the API server had it at one moment.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ impl From<Pod> for PodState {
         let readiness = match ready {
             _ if pod.metadata.deletion_timestamp.is_some() => PodReadiness::NotReady,
             Some(ready) if ready.status == "True" => PodReadiness::Ready,
-            Some(ready) if ready.reason.as_deref() == Some(MARK) => PodReadiness::Marked,
+            Some(ready) if ready.reason.as_deref() == Some(UNREACHABLE_REASON) => PodReadiness::Marked,
             _ => PodReadiness::NotReady,
         };
         Self {
@@ -75,7 +75,7 @@ impl Installation {
         time_ms: u64,
     ) -> anyhow::Result<bool> {
         let ready = json!({
-            "type": "Ready", "status": "False", "reason": MARK, "message": message, "lastTransitionTime": rfc3339(time_ms),
+            "type": "Ready", "status": "False", "reason": UNREACHABLE_REASON, "message": message, "lastTransitionTime": rfc3339(time_ms),
         });
         let patch = json!({"metadata": {"resourceVersion": pod.version}, "status": {"conditions": [ready]}});
         self.patch_pod_status(name, &PatchParams::default(), patch).await

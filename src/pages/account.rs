@@ -12,7 +12,7 @@ use super::forms::{check_form, proof_field};
 use super::layout::{HTML, Page, Section};
 use super::ui::{self, Heading, Tone};
 use crate::access::{Client, ExplainedLogin, LoginError};
-use crate::api::account::{OwnRevocation, Profile, end_own_tokens};
+use crate::api::account::{OwnRevocation, Profile, revoke_own_tokens};
 use crate::http::cookies::Cookie;
 use crate::http::error::HttpError;
 use crate::http::request::client;
@@ -164,7 +164,7 @@ pub(super) async fn revoke(
     }
     check_form(&node, &request, payload).await?;
     let client = client(&request)?;
-    let OwnRevocation { unconfirmed, warnings, .. } = end_own_tokens(&node, &client).await?;
+    let OwnRevocation { unconfirmed, warnings, .. } = revoke_own_tokens(&node, &client).await?;
     let title = "Your tokens and sessions have been revoked";
     let content = html! { div.dialog.stack {
         (Heading::new(title))

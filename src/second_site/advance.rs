@@ -1,4 +1,4 @@
-//! Applies the backlog in the source's order.
+//! Applies the backlog in the primary's order.
 //!
 //! The images are fetched first. Then the tags and the position change together, in one log entry (invariant I40).
 
@@ -9,47 +9,47 @@ use std::time::Duration;
 
 use flotilla_raft::Refusal;
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::second_site::{CopiedChange, FollowRecord, FollowScope, SourcePosition};
+use flotilla_raft::second_site::{CopiedChange, FollowRecord, FollowScope, PrimaryPosition};
 use flotilla_storage::StorageError;
 use tokio::time::{Instant, sleep};
 
-use super::backlog::{FollowerTask, SourceStep, WAITING_MAX};
+use super::backlog::{PrimaryStep, ReplicaTask, WAITING_MAX};
 use super::batch::{Batch, Phase};
 use super::compare::{ComparedPage, Comparison, Difference, account_loss, image_loss};
 use super::documents::Selection;
 use super::error::FollowError;
 use super::fetch::Wanted;
-use super::follower::Follower;
 use super::protocol::{SiteInfo, SourceEntry};
+use super::replica::Replica;
 use super::sweep::Manifests;
 use crate::process::blocking::blocking;
 
-/// The maximum number of changes in one log entry. A single revision of the source has fewer.
+/// The maximum number of changes in one log entry. A single revision of the primary has fewer.
 const CHANGES_PER_ENTRY: usize = 2000;
 
 /// For how many steps of the backlog the images are fetched ahead.
 const PREFETCH_STEPS: usize = 100;
 
-/// How long a follower waits for an image that the source has deleted since, before it skips the image.
+/// How long a replica waits for an image that the primary has deleted since, before it skips the image.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
-/// How often a follower that waits for images checks whether the source has deleted them.
+/// How often a replica that waits for images checks whether the primary has deleted them.
 const STUCK_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The task that applies the backlog.
 pub(super) struct Advance<'a> {
-    follower: &'a Follower,
+    follower: &'a Replica,
     /// The revision of the last log entry with copied changes. The next entry names it as its `base`.
     base: u64,
-    /// The stored position at which the tags equal the source's; `None` until the result of a comparison is applied.
-    position: Option<SourcePosition>,
+    /// The stored position at which the tags equal the primary's; `None` until the result of a comparison is applied.
+    position: Option<PrimaryPosition>,
     batch: Batch,
 }
 
 /// The next part of the backlog.
 struct Lookahead {
     /// The steps that are not in the batch yet.
-    steps: Vec<Arc<SourceStep>>,
+    steps: Vec<Arc<PrimaryStep>>,
     /// The images that these steps need, without those that the backlog also deletes.
     images: Vec<Wanted>,
 }
@@ -58,18 +58,18 @@ struct Lookahead {
 #[derive(PartialEq, Eq)]
 enum Commit {
     Applied,
-    /// The batch needs images that the source has deleted, so it has to grow until it includes those deletions.
+    /// The batch needs images that the primary has deleted, so it has to grow until it includes those deletions.
     Stuck,
 }
 
 /// What a comparison may delete or replace here without asking a person.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LossPolicy {
-    /// A person has agreed to lose whatever the source lacks.
+    /// A person has agreed to lose whatever the primary lacks.
     Consented,
-    /// Everything here came from the source's history, except below the source's former caches.
+    /// Everything here came from the primary's history, except below the primary's former caches.
     SameHistory,
-    /// The source has to confirm, for each image and account, that it has had it.
+    /// The primary has to confirm, for each image and account, that it has had it.
     Unproven,
 }
 
@@ -84,11 +84,11 @@ impl LossPolicy {
         }
     }
 
-    /// The repositories in which an image may only be lost if the source confirms that it has had it.
+    /// The repositories in which an image may only be lost if the primary confirms that it has had it.
     fn protected_scope(self, record: &FollowRecord) -> FollowScope {
         match self {
             Self::Consented => FollowScope::default(),
-            // Images below a former cache of the source were never compared, so they may not have come from there.
+            // Images below a former cache of the primary were never compared, so they may not have come from there.
             Self::SameHistory => record.standing.source_caches.clone(),
             Self::Unproven => record.scope.clone(),
         }
@@ -96,9 +96,9 @@ impl LossPolicy {
 }
 
 impl<'a> Advance<'a> {
-    /// Applies the backlog until the source hands over. If the stored position is not exact, the sites are compared
+    /// Applies the backlog until the primary hands over. If the stored position is not exact, the sites are compared
     /// first.
-    pub(super) async fn run(follower: &'a Follower, source: &SiteInfo) -> Result<(), FollowError> {
+    pub(super) async fn run(follower: &'a Replica, source: &SiteInfo) -> Result<(), FollowError> {
         let record = &follower.record;
         let position = if record.is_exact { record.position } else { None };
         let mut advance = Self { follower, base: record.advanced, position, batch: Batch::new() };
@@ -155,7 +155,7 @@ impl<'a> Advance<'a> {
     async fn wait_for_changes(&mut self) -> Result<(), FollowError> {
         self.batch.reach_end_of_backlog();
         if self.batch.is_empty() {
-            // Any partial download that is left belongs to an image that the source has deleted in the meantime.
+            // Any partial download that is left belongs to an image that the primary has deleted in the meantime.
             self.follower.transfers.lock().clear();
         } else if self.follower.backlog.lock().is_full() {
             // The batch needs more steps, but a full backlog accepts none.
@@ -166,7 +166,7 @@ impl<'a> Advance<'a> {
     }
 
     /// Adds steps to the batch, and applies it whenever it is ready. Returns early if the batch is stuck.
-    async fn apply_steps(&mut self, steps: &[Arc<SourceStep>]) -> Result<(), FollowError> {
+    async fn apply_steps(&mut self, steps: &[Arc<PrimaryStep>]) -> Result<(), FollowError> {
         for (index, step) in steps.iter().enumerate() {
             let next = steps.get(index + 1).map(Arc::as_ref);
             let is_ready = self.batch.add(step, next);
@@ -188,15 +188,15 @@ impl<'a> Advance<'a> {
         Ok(())
     }
 
-    /// Makes this site lead, and then never returns. Returns without a change if the source has withdrawn the hand-over
+    /// Makes this site lead, and then never returns. Returns without a change if the primary has withdrawn the hand-over
     /// while it waited in the backlog.
-    async fn accept_hand_over(&self, position: SourcePosition) -> Result<(), FollowError> {
+    async fn accept_hand_over(&self, position: PrimaryPosition) -> Result<(), FollowError> {
         let follower = self.follower;
-        // The source has seen the new level, but the documents here may still lack what the former one could not have.
+        // The primary has seen the new level, but the documents here may still lack what the former one could not have.
         if follower.link.level != follower.site.consensus.level() {
             return Err(FollowError::Outdated("the upgrade of this site has just been completed".to_owned()));
         }
-        let current = follower.retry(FollowerTask::Applying, || follower.read_changes(position, false)).await?;
+        let current = follower.retry(ReplicaTask::Applying, || follower.read_changes(position, false)).await?;
         let known_number = follower.site.reread(&follower.record)?.lead().number;
         let source_number = current.terms.lead().number;
         let number = source_number.saturating_add(1);
@@ -209,20 +209,20 @@ impl<'a> Advance<'a> {
         std::future::pending().await
     }
 
-    /// Fetches the images of the batch, and then applies it. `position` is the source's position after the batch;
+    /// Fetches the images of the batch, and then applies it. `position` is the primary's position after the batch;
     /// `None` for a part of a comparison.
-    async fn commit(&mut self, position: Option<SourcePosition>) -> Result<Commit, FollowError> {
+    async fn commit(&mut self, position: Option<PrimaryPosition>) -> Result<Commit, FollowError> {
         let follower = self.follower;
         let entries = self.batch.ordered();
         let wanted = self.wanted(entries.iter().copied());
 
         let stuck_until = tokio::select! {
             biased;
-            result = follower.retry(FollowerTask::Applying, || follower.fetch_all(wanted.clone())) => result.map(|()| None)?,
+            result = follower.retry(ReplicaTask::Applying, || follower.fetch_all(wanted.clone())) => result.map(|()| None)?,
             until = self.wait_until_stuck(&wanted) => Some(until?),
         };
         if let Some(until) = stuck_until {
-            follower.set_error(FollowerTask::Applying, None);
+            follower.set_error(ReplicaTask::Applying, None);
             // Partial downloads of the skipped images could fill the disk, so only those in use are kept.
             follower.transfers.lock().retain(|_, transfer| Arc::strong_count(transfer) > 1);
             self.batch.merge_until(until);
@@ -234,20 +234,20 @@ impl<'a> Advance<'a> {
         for (index, part) in parts.iter().enumerate() {
             let is_last = index + 1 == parts.len();
             let position = if is_last { position } else { None };
-            self.base = follower.retry(FollowerTask::Applying, || self.propose(part, position)).await?;
+            self.base = follower.retry(ReplicaTask::Applying, || self.propose(part, position)).await?;
         }
         self.position = position;
         self.batch.clear();
         Ok(Commit::Applied)
     }
 
-    /// Waits until it is better to skip some of the wanted images, because the source has deleted them since. Returns
-    /// the source's revision of the last of those deletions.
+    /// Waits until it is better to skip some of the wanted images, because the primary has deleted them since. Returns
+    /// the primary's revision of the last of those deletions.
     async fn wait_until_stuck(&self, wanted: &[Wanted]) -> Result<u64, FollowError> {
         let follower = self.follower;
         let began = Instant::now();
         loop {
-            let has_failed = follower.backlog.lock().error_of(FollowerTask::Applying).is_some();
+            let has_failed = follower.backlog.lock().error_of(ReplicaTask::Applying).is_some();
             if has_failed {
                 self.check_still_offered(wanted)?;
             }
@@ -287,9 +287,9 @@ impl<'a> Advance<'a> {
         .await?
     }
 
-    /// Fails if a wanted image is in a repository that has become a cache at the source.
+    /// Fails if a wanted image is in a repository that has become a cache at the primary.
     ///
-    /// The source no longer offers such an image, and no deletion follows. When the worker starts again and rereads the
+    /// The primary no longer offers such an image, and no deletion follows. When the worker starts again and rereads the
     /// changes, the image is left out.
     fn check_still_offered(&self, wanted: &[Wanted]) -> Result<(), FollowError> {
         let backlog = self.follower.backlog.lock();
@@ -300,7 +300,7 @@ impl<'a> Advance<'a> {
     }
 
     /// Proposes one log entry with some changes, and returns its revision.
-    async fn propose(&self, entries: &[&SourceEntry], position: Option<SourcePosition>) -> Result<u64, FollowError> {
+    async fn propose(&self, entries: &[&SourceEntry], position: Option<PrimaryPosition>) -> Result<u64, FollowError> {
         let follower = self.follower;
         // A late blob only has to be fetched, and changes no tag or manifest.
         let entries = Vec::from_iter(entries.iter().copied().filter(|entry| !entry.is_blob));
@@ -338,7 +338,7 @@ impl<'a> Advance<'a> {
         }
     }
 
-    /// Fills the batch with the differences between the sites. `source` describes the source before the comparison
+    /// Fills the batch with the differences between the sites. `source` describes the primary before the comparison
     /// began.
     async fn compare(&mut self, source: &SiteInfo) -> Result<(), FollowError> {
         let follower = self.follower;
@@ -346,7 +346,7 @@ impl<'a> Advance<'a> {
         if policy != LossPolicy::Unproven || self.is_new_site().await? {
             self.copy_accounts().await?;
         } else if let Some(question) =
-            follower.retry(FollowerTask::Applying, || account_loss(&follower.link, &follower.here, source)).await?
+            follower.retry(ReplicaTask::Applying, || account_loss(&follower.link, &follower.here, source)).await?
         {
             return Err(FollowError::Undecidable(question));
         }
@@ -360,12 +360,12 @@ impl<'a> Advance<'a> {
         let mut after = None;
         loop {
             let ComparedPage { differences, left_out, last, .. } =
-                follower.retry(FollowerTask::Applying, || comparison.next_page(after.as_ref())).await?;
+                follower.retry(ReplicaTask::Applying, || comparison.next_page(after.as_ref())).await?;
             if let Some(question) = image_loss(&differences, &protected) {
                 return Err(FollowError::Undecidable(question));
             }
             if let Some(repository) = &left_out {
-                follower.retry(FollowerTask::Applying, || follower.leave_out(repository)).await?;
+                follower.retry(ReplicaTask::Applying, || follower.leave_out(repository)).await?;
             }
             for Difference { change, .. } in differences {
                 if change.is_deleted && deletions.len() >= WAITING_MAX {
@@ -387,8 +387,8 @@ impl<'a> Advance<'a> {
         }
 
         self.copy_accounts().await?;
-        // The source kept changing while it was listed, so the batch also needs the backlog up to its current revision.
-        let now = follower.retry(FollowerTask::Applying, || follower.link.site(Some(source.position))).await?;
+        // The primary kept changing while it was listed, so the batch also needs the backlog up to its current revision.
+        let now = follower.retry(ReplicaTask::Applying, || follower.link.site(Some(source.position))).await?;
         self.batch.merge_until(now.position.revision);
         for deletion in deletions {
             self.batch.insert(deletion);
@@ -439,6 +439,6 @@ impl<'a> Advance<'a> {
                 .copy(&follower.site, &follower.record, &follower.link, revision, Selection::Everything)
                 .await
         };
-        follower.retry(FollowerTask::Applying, copy).await
+        follower.retry(ReplicaTask::Applying, copy).await
     }
 }

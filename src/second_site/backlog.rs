@@ -1,11 +1,11 @@
-//! The changes that a follower has read but not applied yet.
+//! The changes that a replica has read but not applied yet.
 //!
-//! The backlog is only in the memory of the Raft leader. The next Raft leader reads it again from the source.
+//! The backlog is only in the memory of the Raft leader. The next Raft leader reads it again from the primary.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use flotilla_raft::second_site::{FollowLag, FollowScope, MissingTags, SourcePosition};
+use flotilla_raft::second_site::{FollowLag, FollowScope, MissingTags, PrimaryPosition};
 
 use super::protocol::{EntryKey, SourceChanges, SourceEntry, name_hash};
 
@@ -18,21 +18,21 @@ const COMING_MAX: usize = 2000;
 /// The maximum number of tags on their way that the status lists by name, for example after a take-over.
 const NAMED_MAX: usize = 20;
 
-/// The changes that lead from one position of the source to the next: one whole revision, or none.
-pub(super) struct SourceStep {
-    /// The position of the source after this step.
-    pub(super) position: SourcePosition,
+/// The changes that lead from one position of the primary to the next: one whole revision, or none.
+pub(super) struct PrimaryStep {
+    /// The position of the primary after this step.
+    pub(super) position: PrimaryPosition,
     /// The changes; empty if only the position moves.
     pub(super) entries: Vec<SourceEntry>,
     /// When the changes were made, by the clock of this site, in milliseconds since the Unix epoch.
     pub(super) made_ms: u64,
-    /// Whether this is the source's last step, after which the follower is to lead.
+    /// Whether this is the primary's last step, after which the replica is to lead.
     pub(super) hands_over: bool,
 }
 
 /// The two tasks whose failures operators see.
 #[derive(Clone, Copy)]
-pub(super) enum FollowerTask {
+pub(super) enum ReplicaTask {
     /// The task that fills the backlog.
     Reading,
     /// The task that fetches the images and applies the backlog.
@@ -60,27 +60,27 @@ struct Compared {
 /// The part of the backlog that is stored, so that all nodes know it.
 pub(super) struct BacklogSummary {
     pub(super) lag: FollowLag,
-    /// The next images, each as the hash of its name and its revision at the source; `None` until the source answers.
+    /// The next images, each as the hash of its name and its revision at the primary; `None` until the primary answers.
     pub(super) coming: Option<Vec<(u64, u64)>>,
-    /// The tags that are on their way; `None` until the source answers.
+    /// The tags that are on their way; `None` until the primary answers.
     pub(super) missing: Option<MissingTags>,
 }
 
-/// The state that the tasks of one follower share.
+/// The state that the tasks of one replica share.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// The steps that wait to be applied, oldest first.
-    pub(super) steps: VecDeque<Arc<SourceStep>>,
+    pub(super) steps: VecDeque<Arc<PrimaryStep>>,
     compared: Compared,
     /// How many bytes of the steps and of the comparison have already arrived.
     pub(super) received: u64,
-    /// When the source last answered, in milliseconds since the Unix epoch; `None` before its first answer.
+    /// When the primary last answered, in milliseconds since the Unix epoch; `None` before its first answer.
     pub(super) contact_ms: Option<u64>,
-    /// Whether the tags equal the source's at the stored position.
+    /// Whether the tags equal the primary's at the stored position.
     pub(super) is_exact: bool,
     /// A revision of the source that has been reached without a log entry.
     pub(super) idle_until: Option<u64>,
-    /// The paths that were caches at the source when it last answered.
+    /// The paths that were caches at the primary when it last answered.
     pub(super) source_caches: FollowScope,
     reading_error: Option<ShownError>,
     applying_error: Option<ShownError>,
@@ -94,15 +94,15 @@ impl Backlog {
     }
 
     /// The current error of a task, to read or to replace.
-    pub(super) fn error_of(&mut self, task: FollowerTask) -> &mut Option<ShownError> {
+    pub(super) fn error_of(&mut self, task: ReplicaTask) -> &mut Option<ShownError> {
         match task {
-            FollowerTask::Reading => &mut self.reading_error,
-            FollowerTask::Applying => &mut self.applying_error,
+            ReplicaTask::Reading => &mut self.reading_error,
+            ReplicaTask::Applying => &mut self.applying_error,
         }
     }
 
     /// Queues the changes that follow the position `after`. `now_ms` is when they arrived.
-    pub(super) fn add(&mut self, after: SourcePosition, changes: SourceChanges, now_ms: u64) {
+    pub(super) fn add(&mut self, after: PrimaryPosition, changes: SourceChanges, now_ms: u64) {
         // Storing this position would make a new revision, so two sites that follow each other would never be idle.
         if self.is_exact && self.steps.is_empty() && changes.is_only_bookkeeping(after) {
             self.idle_until = Some(changes.position.revision);
@@ -115,13 +115,13 @@ impl Backlog {
             let age_ms = source_now_ms.saturating_sub(revision.position.changed_ms);
             let made_ms = now_ms.saturating_sub(age_ms);
             let step =
-                SourceStep { position: revision.position, entries: revision.entries, made_ms, hands_over: false };
+                PrimaryStep { position: revision.position, entries: revision.entries, made_ms, hands_over: false };
             self.steps.push_back(Arc::new(step));
         }
 
         // An empty step carries what the revisions do not: a later position, or the hand-over.
         if self.steps.back().is_none_or(|last| last.position != position || last.hands_over != hands_over) {
-            self.steps.push_back(Arc::new(SourceStep { position, entries: Vec::new(), made_ms: now_ms, hands_over }));
+            self.steps.push_back(Arc::new(PrimaryStep { position, entries: Vec::new(), made_ms: now_ms, hands_over }));
         }
     }
 
@@ -159,7 +159,7 @@ impl Backlog {
         self.is_exact = true;
     }
 
-    /// Sums up the lag, and the images that are on their way. Until the source answers, the lag that an earlier Raft
+    /// Sums up the lag, and the images that are on their way. Until the primary answers, the lag that an earlier Raft
     /// leader has `stored` stays.
     pub(super) fn summary(&self, stored: &FollowLag) -> BacklogSummary {
         let shown = self.reading_error.as_ref().or(self.applying_error.as_ref());
@@ -189,7 +189,7 @@ impl Backlog {
         self.steps.iter().flat_map(|step| &step.entries).filter(|entry| !entry.is_deleted)
     }
 
-    /// The next images, each as the hash of its name and its revision at the source. Images from a comparison have
+    /// The next images, each as the hash of its name and its revision at the primary. Images from a comparison have
     /// revision 0.
     fn coming(&self) -> Vec<(u64, u64)> {
         let compared = self.compared.hashes.iter().map(|hash| (*hash, 0));

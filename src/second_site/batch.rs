@@ -1,24 +1,24 @@
-//! Decides which steps of the backlog a follower applies together. Nothing here does I/O.
+//! Decides which steps of the backlog a replica applies together. Nothing here does I/O.
 
 use std::collections::BTreeMap;
 
-use super::backlog::SourceStep;
+use super::backlog::PrimaryStep;
 use super::protocol::{EntryKey, SourceEntry};
 
-/// How a follower works through its backlog.
+/// How a replica works through its backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The follower applies one revision at a time, so that its history resembles that of the source.
+    /// The replica applies one revision at a time, so that its history resembles that of the primary.
     InOrder,
-    /// The follower merges all changes up to the source's revision `until` into one batch. Stopping earlier would give
-    /// a state that the source never had, or would need an image that the source has deleted since.
+    /// The replica merges all changes up to the primary's revision `until` into one batch. Stopping earlier would give
+    /// a state that the primary never had, or would need an image that the primary has deleted since.
     Merging { until: u64 },
-    /// The follower has applied a merged batch. Until it reaches the end of the backlog, it skips deleted images
+    /// The replica has applied a merged batch. Until it reaches the end of the backlog, it skips deleted images
     /// without waiting for them first.
     CatchingUp,
 }
 
-/// The net effect of the changes that a follower is about to apply.
+/// The net effect of the changes that a replica is about to apply.
 pub(super) struct Batch {
     /// The last change of each tag and manifest.
     entries: BTreeMap<EntryKey, SourceEntry>,
@@ -55,7 +55,7 @@ impl Batch {
     }
 
     /// Adds a step, and returns whether the batch is ready to be applied. `next` is the following step, if it is known.
-    pub(super) fn add(&mut self, step: &SourceStep, next: Option<&SourceStep>) -> bool {
+    pub(super) fn add(&mut self, step: &PrimaryStep, next: Option<&PrimaryStep>) -> bool {
         for entry in &step.entries {
             self.insert(entry.clone());
         }
@@ -67,7 +67,7 @@ impl Batch {
         !is_incomplete && !is_next_empty
     }
 
-    /// Keeps the batch open until it includes the source's revision `until`.
+    /// Keeps the batch open until it includes the primary's revision `until`.
     pub(super) fn merge_until(&mut self, until: u64) {
         self.phase = Phase::Merging { until };
     }
@@ -130,13 +130,13 @@ impl ApplyOrder {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_raft::second_site::SourcePosition;
+    use flotilla_raft::second_site::PrimaryPosition;
     use flotilla_storage::{Algorithm, Digest};
 
     use super::*;
 
     /// Each word is a manifest, or `TAG=MANIFEST`. A minus before it makes it a deletion.
-    fn step(revision: u64, words: &str) -> SourceStep {
+    fn step(revision: u64, words: &str) -> PrimaryStep {
         let entry = |word: &str| {
             let name = word.trim_start_matches('-');
             let (tag, manifest) = name.split_once('=').map_or((None, name), |(tag, manifest)| (Some(tag), manifest));
@@ -146,8 +146,8 @@ mod tests {
             entry.is_deleted = name != word;
             entry
         };
-        let position = SourcePosition { revision, changed_ms: 0 };
-        SourceStep { position, entries: words.split_whitespace().map(entry).collect(), made_ms: 0, hands_over: false }
+        let position = PrimaryPosition { revision, changed_ms: 0 };
+        PrimaryStep { position, entries: words.split_whitespace().map(entry).collect(), made_ms: 0, hands_over: false }
     }
 
     fn names(entries: Vec<&SourceEntry>) -> Vec<(String, bool)> {

@@ -1,6 +1,6 @@
 //! Compares all images and documents of two sites.
 //!
-//! The source keeps changing while it is listed, so the list alone matches no revision. It becomes exact once the
+//! The primary keeps changing while it is listed, so the list alone matches no revision. It becomes exact once the
 //! changes made during the listing are applied on top of it.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -15,16 +15,16 @@ use super::offer::Offer;
 use super::protocol::{EntryKey, FormerImage, FormerItems, SiteInfo, SourceDocuments, SourceEntry, SourceInventory};
 use crate::process::blocking::blocking;
 
-/// The most documents that one request asks the source about. With the longest names, they fit into its body.
+/// The most documents that one request asks the primary about. With the longest names, they fit into its body.
 const ASKED_DOCUMENTS_MAX: usize = 1000;
 
 /// A tag or manifest that differs between the sites.
 pub(super) struct Difference {
-    /// The change that makes this site equal to the source.
+    /// The change that makes this site equal to the primary.
     pub(super) change: SourceEntry,
     /// The tag or manifest that this site would lose by the change, if any.
     pub(super) lost: Option<SourceEntry>,
-    /// Whether the source had the lost image before this site did, and has replaced or deleted it since.
+    /// Whether the primary had the lost image before this site did, and has replaced or deleted it since.
     pub(super) is_outdated: bool,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct ComparedPage {
     pub(super) differences: Vec<Difference>,
     /// How many scans only this site has. They stay: without their dates, images that run here could be denied.
     pub(super) own_scans: u64,
-    /// A repository in which the source has images, but that is a cache here.
+    /// A repository in which the primary has images, but that is a cache here.
     pub(super) left_out: Option<RepositoryName>,
     /// The last entry that was compared; `None` at the end.
     pub(super) last: Option<SourceEntry>,
@@ -43,9 +43,9 @@ pub(super) struct ComparedPage {
 pub(super) struct Comparison<'a> {
     pub(super) link: &'a SiteLink,
     pub(super) here: &'a Offer,
-    /// The description of the source from before the comparison.
+    /// The description of the primary from before the comparison.
     pub(super) source: &'a SiteInfo,
-    /// Whether to ask the source if it has had the images that this site would lose, which sets
+    /// Whether to ask the primary if it has had the images that this site would lose, which sets
     /// [`Difference::is_outdated`].
     pub(super) checks_history: bool,
 }
@@ -75,7 +75,7 @@ impl Comparison<'_> {
         Ok(page)
     }
 
-    /// Asks the source which of the images that this site would lose it has had, and marks those as outdated.
+    /// Asks the primary which of the images that this site would lose it has had, and marks those as outdated.
     async fn mark_outdated(&self, differences: &mut [Difference]) -> Result<(), FollowError> {
         let lost = Vec::from_iter(differences.iter().filter_map(|difference| difference.lost.clone()));
         if lost.is_empty() {
@@ -96,14 +96,14 @@ impl Comparison<'_> {
     }
 }
 
-/// Whether a page of the source's inventory begins after `after`, is strictly ascending, and stays within the scope.
+/// Whether a page of the primary's inventory begins after `after`, is strictly ascending, and stays within the scope.
 fn is_valid_page(entries: &[SourceEntry], after: Option<&EntryKey>, scope: &FollowScope) -> bool {
     let keys = after.cloned().into_iter().chain(entries.iter().map(SourceEntry::key));
     let is_ascending = keys.is_sorted_by(|key, next| key < next);
     is_ascending && entries.iter().all(|entry| scope.covers(entry.repository.as_str()))
 }
 
-/// Compares a page of the source's inventory with the page of this site that begins at the same key. Does blocking I/O.
+/// Compares a page of the primary's inventory with the page of this site that begins at the same key. Does blocking I/O.
 fn compare_page(
     here: &Offer,
     after: Option<EntryKey>,
@@ -119,7 +119,7 @@ fn compare_page(
     let mut theirs = VecDeque::from_iter(theirs.into_iter().take_while(is_within_page));
     let mut own = VecDeque::from_iter(own.into_iter().take_while(is_within_page));
 
-    // The source does not list its caches, although they may have pushed images.
+    // The primary does not list its caches, although they may have pushed images.
     own.retain(|entry| !their_caches.covers(entry.repository.as_str()));
 
     let own_caches = here.caches()?;
@@ -153,7 +153,7 @@ fn differences(
 
         let is_manifest = own.tag.is_none();
         let is_postponed = is_manifest && registry.postponed_at(&own.repository, &own.digest)?.is_some();
-        // An image is no loss if the source has already deleted it, or if it is left over from a cache.
+        // An image is no loss if the primary has already deleted it, or if it is left over from a cache.
         let is_dispensable = is_postponed || registry.is_fetched(&own.repository, &own.digest)?;
 
         let change = theirs.unwrap_or_else(|| SourceEntry { is_deleted: true, ..own.clone() });
@@ -171,25 +171,25 @@ fn differences(
     Ok(found)
 }
 
-/// The blocks and accounts of this site that the source lacks, or has in another version.
+/// The blocks and accounts of this site that the primary lacks, or has in another version.
 #[derive(Debug, Default)]
 pub(super) struct DocumentDifferences {
     /// Accounts that differ, and whose version here may be the newer one. Following would lose that version.
     pub(super) replaced: Vec<DocumentName>,
-    /// Accounts that differ, and whose version here the source has had and replaced.
+    /// Accounts that differ, and whose version here the primary has had and replaced.
     pub(super) outdated: Vec<DocumentName>,
-    /// Documents that the source has had as they are or were here, and has deleted.
+    /// Documents that the primary has had as they are or were here, and has deleted.
     pub(super) deleted: Vec<DocumentName>,
-    /// Those of the deleted ones that have a version here which the source has not had. Following would lose it.
+    /// Those of the deleted ones that have a version here which the primary has not had. Following would lose it.
     pub(super) changed_and_deleted: Vec<DocumentName>,
     /// Access rules and issuers that were deleted here, and that following would bring back.
     pub(super) deleted_here: Vec<DocumentName>,
-    /// Documents that the source lacks, and has never had as they are or were here. Following keeps them.
+    /// Documents that the primary lacks, and has never had as they are or were here. Following keeps them.
     pub(super) kept: Vec<DocumentName>,
 }
 
 impl DocumentDifferences {
-    /// Compares the documents here with a list of the source.
+    /// Compares the documents here with a list of the primary.
     pub(super) async fn of(link: &SiteLink, here: &Offer, theirs: &SourceDocuments) -> Result<Self, FollowError> {
         let offer = here.clone();
         let mut own = blocking(move || offer.digests()).await??;
@@ -250,7 +250,7 @@ impl DocumentDifferences {
         Ok(())
     }
 
-    /// Moves those accounts from `kept` to `deleted` of which the source has had an earlier version. A change that never
+    /// Moves those accounts from `kept` to `deleted` of which the primary has had an earlier version. A change that never
     /// reached the other site must not take back a deletion there.
     async fn find_changed_and_deleted(&mut self, link: &SiteLink, here: &Offer) -> Result<(), FollowError> {
         let offer = here.clone();
@@ -279,7 +279,7 @@ impl DocumentDifferences {
     }
 }
 
-/// The question for a person if the differences would lose an image within `scope` that the source has never had.
+/// The question for a person if the differences would lose an image within `scope` that the primary has never had.
 pub(super) fn image_loss(differences: &[Difference], scope: &FollowScope) -> Option<String> {
     let lost = differences
         .iter()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_raft::command::{AccountsChange, FollowAction};
 use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_raft::secrets::{
-    AccountOrigin, ENDED_MAX, EndedRecord, EndedRecords, SecretIndex as _, SecretTerms, UNKNOWN_ACCOUNT,
+    AccountOrigin, REVOKED_MAX, RevocationRecord, RevocationRecords, SecretIndex as _, SecretTerms, UNKNOWN_ACCOUNT,
 };
 use flotilla_raft::{
     ChangeNotes, CopyOrigin, DocumentChange, DocumentCondition, DocumentKind, DocumentName, Provenance, Registry,
@@ -123,7 +123,7 @@ impl DocumentCopier {
         if round.here.has_accounts
             && (self.ended != Some(listed.ended) || round.have_changed(self.spared.clone()).await?)
         {
-            self.spared = round.copy_ended_secrets().await?;
+            self.spared = round.copy_revoked_secrets().await?;
             self.ended = Some(listed.ended);
         }
         if selection == Selection::Everything {
@@ -174,7 +174,7 @@ impl CopyRound<'_> {
 
     /// Adds the other site's records of ended secrets to those here, page by page. Returns the robots of this site for
     /// which some were left out.
-    async fn copy_ended_secrets(&self) -> Result<SparedRobots, FollowError> {
+    async fn copy_revoked_secrets(&self) -> Result<SparedRobots, FollowError> {
         let mut spared = SparedRobots { names: BTreeSet::new(), read_at: self.read_at };
         let mut after = String::new();
         while !Bug::IgnoreEndedSecrets.is_planted() {
@@ -542,16 +542,16 @@ impl OtherVersion {
 }
 
 /// The parts of the other site's records of ended secrets that are new here. Does blocking I/O.
-fn new_records(registry: &Registry, offered: EndedRecords) -> Result<EndedRecords, StorageError> {
-    let mut found = EndedRecords::new();
-    for (account, EndedRecord { revoked_ms, mut fingerprints }) in offered {
-        let own = registry.ended_record(&account)?;
+fn new_records(registry: &Registry, offered: RevocationRecords) -> Result<RevocationRecords, StorageError> {
+    let mut found = RevocationRecords::new();
+    for (account, RevocationRecord { revoked_ms, mut fingerprints }) in offered {
+        let own = registry.revocation_record(&account)?;
         // A full record only takes the newest fingerprints. Otherwise two full records would displace each other's
         // oldest entries forever.
-        if own.fingerprints.len() >= ENDED_MAX {
-            fingerprints.drain(..fingerprints.len().saturating_sub(ENDED_MAX / 2));
+        if own.fingerprints.len() >= REVOKED_MAX {
+            fingerprints.drain(..fingerprints.len().saturating_sub(REVOKED_MAX / 2));
         }
-        let mut new = EndedRecord { revoked_ms, fingerprints: Vec::new() };
+        let mut new = RevocationRecord { revoked_ms, fingerprints: Vec::new() };
         for fingerprint in fingerprints {
             let is_in_use_here = account == UNKNOWN_ACCOUNT && !registry.holders(fingerprint, 1)?.is_empty();
             if !is_in_use_here && !registry.is_recorded(fingerprint)? {

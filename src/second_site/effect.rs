@@ -12,7 +12,7 @@ use super::status::FollowStatus;
 use super::switch::POLL_EVERY;
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 
-/// How long a change waits for the check of its source. A source that does not answer becomes a problem later.
+/// How long a change waits for the check of its primary. A source that does not answer becomes a problem later.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl SecondSites {
@@ -69,7 +69,7 @@ impl SecondSites {
     /// The warning for a site that has led from the start, unless the other site follows it.
     async fn leader_warning(&self, name: &DocumentName) -> Option<String> {
         let own = self.consensus.registry().cluster_id().ok().flatten();
-        let reason = match self.ask_source(name).await {
+        let reason = match self.ask_primary(name).await {
             Ok(other) if Some(other.cluster) == own => FOLLOWS_ITSELF.to_owned(),
             Ok(other) if other.follows_you => return None,
             Ok(_) => format!(

@@ -1,4 +1,4 @@
-//! Why a follower cannot continue.
+//! Why a replica cannot continue.
 
 use flotilla_raft::{ProposeError, ReadError, Refusal};
 use flotilla_storage::{SealError, StorageError};
@@ -6,28 +6,28 @@ use flotilla_storage::{SealError, StorageError};
 use crate::blobs::BlobError;
 use crate::http::error::HttpError;
 
-/// An error while following another site. The variant decides what the follower does next.
+/// An error while following another site. The variant decides what the replica does next.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FollowError {
-    /// Something has failed that may work next time. The follower retries.
+    /// Something has failed that may work next time. The replica retries.
     #[error("{0}")]
     Temporary(String),
-    /// This site has no quorum, or could not confirm a change. The follower retries.
+    /// This site has no quorum, or could not confirm a change. The replica retries.
     #[error(transparent)]
     Unconfirmed(#[from] ProposeError),
-    /// Apply has refused a change. The follower retries.
+    /// Apply has refused a change. The replica retries.
     #[error("this site refuses the next change: {}", HttpError::from(.0.clone()).message())]
     Refused(Refusal),
-    /// Somebody has to grant a permission or change a role. The follower retries until then.
+    /// Somebody has to grant a permission or change a role. The replica retries until then.
     #[error("{0}")]
     Denied(String),
-    /// The source no longer has a manifest or blob. The follower retries until it reads the change that deleted it.
+    /// The primary no longer has a manifest or blob. The replica retries until it reads the change that deleted it.
     #[error("{0}")]
     Gone(String),
-    /// The changes after the follower's position cannot be applied in order. The follower compares everything again.
+    /// The changes after the replica's position cannot be applied in order. The replica compares everything again.
     #[error("the source has forgotten changes that are missing here")]
     Gap,
-    /// Continuing could lose data. The follower stops until a person decides.
+    /// Continuing could lose data. The replica stops until a person decides.
     #[error("{0}")]
     Undecidable(String),
     /// The state that the work was based on has changed. The worker starts again from the stored state.

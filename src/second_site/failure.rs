@@ -10,7 +10,7 @@ use super::error::FollowError;
 use crate::process::outgoing;
 
 /// What is said about a site whose challenge names another cluster than the one that was followed so far.
-pub(super) const SOURCE_REPLACED: &str = "is not the same cluster as before, and refuses the login";
+pub(super) const PRIMARY_REPLACED: &str = "is not the same cluster as before, and refuses the login";
 
 /// A request to one URL of the other site.
 pub(super) struct FailedRequest<'a> {
@@ -42,7 +42,7 @@ impl FailedRequest<'_> {
         format!("{}: {}; {advice}", self.site, outgoing::explain(failure))
     }
 
-    /// Translates an error response into what the follower does about it.
+    /// Translates an error response into what the replica does about it.
     pub(super) fn refused(&self, status: StatusCode, headers: &HeaderMap, body: &Value) -> FollowError {
         let site = self.site;
         let field = |name: &str| body["errors"][0][name].as_str();
@@ -56,7 +56,7 @@ impl FailedRequest<'_> {
                 "{site} is this cluster itself: put an address into `urls` that always leads to the other site"
             )),
             StatusCode::UNAUTHORIZED if self.is_challenge_of_stranger(headers) => FollowError::Denied(format!(
-                "{site} {SOURCE_REPLACED} (if `urls` names the wrong site, correct that; if the source has lost its data, \
+                "{site} {PRIMARY_REPLACED} (if `urls` names the wrong site, correct that; if the source has lost its data, \
                  `flotilla follow take-over` keeps this site's copy)"
             )),
             StatusCode::UNAUTHORIZED if self.has_login => FollowError::Denied(format!(
@@ -142,8 +142,8 @@ mod tests {
         assert!(refusal(OWN, true).starts_with("https://a is this cluster itself"));
         assert!(refusal(Uuid::from_u128(2), true).contains("the file in `credentials_file`"));
         assert!(refusal(Uuid::from_u128(2), false).contains("set `credentials_file`"));
-        assert!(refusal(Uuid::from_u128(3), true).contains(SOURCE_REPLACED));
-        assert!(!refusal(Uuid::nil(), true).contains(SOURCE_REPLACED));
+        assert!(refusal(Uuid::from_u128(3), true).contains(PRIMARY_REPLACED));
+        assert!(!refusal(Uuid::nil(), true).contains(PRIMARY_REPLACED));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Copies images from the source: blobs first, then the manifests that name them.
+//! Copies images from the primary: blobs first, then the manifests that name them.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,11 +18,11 @@ use reqwest::StatusCode;
 use tokio::sync::OwnedMutexGuard;
 use uuid::Uuid;
 
-use super::backlog::FollowerTask;
+use super::backlog::ReplicaTask;
 use super::error::FollowError;
-use super::follower::{Follower, PARALLEL, PartialBlob};
 use super::link::{interrupted, read_response};
 use super::protocol::{EntryKey, SourceEntry, SourceManifest};
+use super::replica::{PARALLEL, PartialBlob, Replica};
 use crate::blobs::{ReplicaSource, Replication, StagingWriter};
 use crate::process::blocking::blocking;
 use crate::registry::oci::manifests;
@@ -50,9 +50,9 @@ pub(super) struct Wanted {
 enum WantedKind {
     /// A manifest. If it is already here, nothing is fetched.
     Manifest,
-    /// A manifest. If it is already here but lacks blobs, the source is asked for them.
+    /// A manifest. If it is already here but lacks blobs, the primary is asked for them.
     CompleteManifest,
-    /// A blob that reached the source after the manifest that names it.
+    /// A blob that reached the primary after the manifest that names it.
     LateBlob { size_bytes: u64 },
 }
 
@@ -88,7 +88,7 @@ impl Wanted {
     }
 }
 
-impl Follower {
+impl Replica {
     /// Fetches the wanted manifests and blobs that are missing here, each manifest with its children and blobs.
     pub(super) async fn fetch_all(&self, wanted: Vec<Wanted>) -> Result<(), FollowError> {
         let fetch = |wanted: Wanted| async move {
@@ -177,7 +177,7 @@ impl Follower {
         })
     }
 
-    /// Keeps a repository from anonymous clients, as at the source.
+    /// Keeps a repository from anonymous clients, as at the primary.
     async fn keep_private(&self, repository: &RepositoryName) -> Result<(), FollowError> {
         let consensus = &self.site.consensus;
         if consensus.level() < flotilla_raft::level::PRIVATE_CACHES {
@@ -268,7 +268,7 @@ impl Follower {
         Ok(self.site.consensus.propose(Uuid::new_v4(), command).await?)
     }
 
-    /// Returns the verified bytes of a blob that fits into a log entry, from the state here or else from the source.
+    /// Returns the verified bytes of a blob that fits into a log entry, from the state here or else from the primary.
     async fn small_blob(
         &self,
         repository: &RepositoryName,
@@ -290,7 +290,7 @@ impl Follower {
         }
     }
 
-    /// Brings a blob onto this node's disk, from another node if one has it and otherwise from the source, and starts
+    /// Brings a blob onto this node's disk, from another node if one has it and otherwise from the primary, and starts
     /// copying it to the other nodes.
     async fn large_blob(
         &self,
@@ -352,7 +352,7 @@ impl Follower {
             *written = 0;
             writer.truncate(0).await?;
         }
-        self.set_error(FollowerTask::Applying, None);
+        self.set_error(ReplicaTask::Applying, None);
         while *written <= size
             && let Some(piece) = response.chunk().await.map_err(interrupted)?
         {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use flotilla_raft::level;
 use flotilla_raft::network::ConnectionFailure;
-use flotilla_raft::second_site::{FollowRecord, HistoryMark, SourcePosition};
+use flotilla_raft::second_site::{FollowRecord, HistoryMark, PrimaryPosition};
 use flotilla_raft::{Actor, DocumentName, RepositoryName};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::error::FollowError;
 use super::failure::FailedRequest;
 use super::protocol::{
-    FollowerQuery, FormerAnswers, FormerItems, SiteInfo, SiteTerms, SourceChanges, SourceDocuments, SourceInventory,
+    FormerAnswers, FormerItems, ReplicaQuery, SiteInfo, SiteTerms, SourceChanges, SourceDocuments, SourceInventory,
     TOO_OLD,
 };
 use super::status::FollowStatus;
@@ -30,7 +30,7 @@ use crate::documents::authorities;
 use crate::documents::follow::Follow;
 use crate::process::blocking::blocking;
 use crate::process::outgoing::{self, NoLinkLocal};
-use crate::registry::other_clusters::followers::FollowerReport;
+use crate::registry::other_clusters::replicas::FollowerReport;
 use crate::values::{lenient, secret_file, text};
 
 /// How long a connection may take to open.
@@ -42,25 +42,25 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The largest response that is not a blob, in bytes.
 const RESPONSE_MAX: usize = 64 << 20;
 
-/// What a follower tells its source with each request.
+/// What a replica tells its primary with each request.
 #[derive(Default)]
-struct FollowerProgress {
-    /// How far the follower is behind; `None` for a site that only asks who leads.
+struct ReplicaProgress {
+    /// How far the replica is behind; `None` for a site that only asks who leads.
     lag_seconds: Option<u64>,
-    /// The revision of the source that the follower's tags equal, if any.
+    /// The revision of the source that the replica's tags equal, if any.
     revision: Option<u64>,
-    /// The revision of the source up to which its blocks have been copied.
+    /// The revision of the primary up to which its blocks have been copied.
     blocks_revision: u64,
     /// The [`ReportRequest::revision`] that the last report has answered.
     reported: u64,
 }
 
-/// The source's latest request for reports from its followers.
+/// The primary's latest request for reports from its replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReportRequest {
-    /// The id of the source's cluster.
+    /// The id of the primary's cluster.
     pub(super) cluster: Uuid,
-    /// The revision at which the source last asked for reports; 0 if it never has.
+    /// The revision at which the primary last asked for reports; 0 if it never has.
     pub(super) revision: u64,
 }
 
@@ -84,7 +84,7 @@ pub(super) struct SiteLink {
     /// The request for reports in the last answer.
     report_request: Mutex<Option<ReportRequest>>,
     report_request_changed: Notify,
-    progress: Mutex<FollowerProgress>,
+    progress: Mutex<ReplicaProgress>,
     /// The file with the login.
     credentials: Option<PathBuf>,
     http: reqwest::Client,
@@ -124,7 +124,7 @@ impl SiteLink {
     }
 
     /// Makes all further requests demand the cluster and the history that a record has followed.
-    pub(super) fn require_source_of(&mut self, record: &FollowRecord) {
+    pub(super) fn require_primary_of(&mut self, record: &FollowRecord) {
         self.source = record.source;
         *self.known.get_mut() = record.standing.known;
     }
@@ -134,7 +134,7 @@ impl SiteLink {
         *self.known.lock()
     }
 
-    /// The source's latest request for reports; `None` before its first answer.
+    /// The primary's latest request for reports; `None` before its first answer.
     pub(super) fn report_request(&self) -> Option<ReportRequest> {
         *self.report_request.lock()
     }
@@ -144,7 +144,7 @@ impl SiteLink {
         let _ = tokio::time::timeout(limit, self.report_request_changed.notified()).await;
     }
 
-    /// Makes the next requests say that the source's blocks have been copied up to this revision.
+    /// Makes the next requests say that the primary's blocks have been copied up to this revision.
     pub(super) fn set_blocks_revision(&self, revision: u64) {
         self.progress.lock().blocks_revision = revision;
     }
@@ -157,12 +157,12 @@ impl SiteLink {
     }
 
     /// Asks the other site to describe itself. It refuses if `position` is not part of its history.
-    pub(super) async fn site(&self, position: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
+    pub(super) async fn site(&self, position: Option<PrimaryPosition>) -> Result<SiteInfo, FollowError> {
         self.accept(self.site_at_any_level(position).await?)
     }
 
     /// As [`Self::site`], but the other site may be too old for replication.
-    pub(super) async fn site_at_any_level(&self, position: Option<SourcePosition>) -> Result<SiteInfo, FollowError> {
+    pub(super) async fn site_at_any_level(&self, position: Option<PrimaryPosition>) -> Result<SiteInfo, FollowError> {
         self.get_json("site", position, &[]).await
     }
 
@@ -172,12 +172,12 @@ impl SiteLink {
         Ok(site)
     }
 
-    /// Asks for the changes after a position. With `may_wait`, the source waits a few seconds for something new.
-    pub(super) async fn changes(&self, after: SourcePosition, may_wait: bool) -> Result<SourceChanges, FollowError> {
+    /// Asks for the changes after a position. With `may_wait`, the primary waits a few seconds for something new.
+    pub(super) async fn changes(&self, after: PrimaryPosition, may_wait: bool) -> Result<SourceChanges, FollowError> {
         let asked = self.report_request().map_or(0, |request| request.revision);
         let mut query = self.query(Some(after));
         if !may_wait {
-            // The source only waits while `documents` equals its own value.
+            // The primary only waits while `documents` equals its own value.
             query.documents = None;
         }
         let fill = |request: RequestBuilder| request.query(&query).query(&[("asked", asked)]);
@@ -198,7 +198,7 @@ impl SiteLink {
 
     /// Asks whether the other site offers any image for one entry of `repositories`.
     pub(super) async fn has_images(&self, pattern: &str) -> Result<bool, FollowError> {
-        let query = FollowerQuery { repositories: pattern.to_owned(), ..self.query(None) };
+        let query = ReplicaQuery { repositories: pattern.to_owned(), ..self.query(None) };
         let response = self.send(Method::GET, "api/v1/source/inventory", |request| request.query(&query)).await?;
         let SourceInventory { entries } = parse_json(response).await?;
         Ok(!entries.is_empty())
@@ -218,9 +218,9 @@ impl SiteLink {
         Ok(answers)
     }
 
-    /// Sends a report that answers the source's request from the revision `asked`.
+    /// Sends a report that answers the primary's request from the revision `asked`.
     pub(super) async fn report(&self, report: &FollowerReport, asked: u64) -> Result<(), FollowError> {
-        let query = FollowerQuery { reported: Some(asked), ..self.query(None) };
+        let query = ReplicaQuery { reported: Some(asked), ..self.query(None) };
         self.send(Method::PUT, "api/v1/source/report", |request| request.query(&query).json(report)).await?;
         self.progress.lock().reported = asked;
         Ok(())
@@ -237,7 +237,7 @@ impl SiteLink {
     pub(super) async fn get_json<T: DeserializeOwned + Send + 'static>(
         &self,
         route: &str,
-        position: Option<SourcePosition>,
+        position: Option<PrimaryPosition>,
         more: &[(&str, String)],
     ) -> Result<T, FollowError> {
         let query = self.query(position);
@@ -247,10 +247,10 @@ impl SiteLink {
     }
 
     /// The query parameters that every request to `/api/v1/source/` carries.
-    fn query(&self, position: Option<SourcePosition>) -> FollowerQuery {
+    fn query(&self, position: Option<PrimaryPosition>) -> ReplicaQuery {
         let known = self.known();
         let progress = self.progress.lock();
-        FollowerQuery {
+        ReplicaQuery {
             follower: self.own,
             repositories: self.follow.scope.0.join(","),
             accounts: self.follow.copies_accounts,

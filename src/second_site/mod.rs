@@ -1,20 +1,20 @@
 //! A second site: this cluster copies repositories of another one, and knows up to which revision (docs/adr/0027 and
 //! 0030).
 //!
-//! The site that copies is the *follower*, and the other site is its *source*. A site *leads* if it takes the pushes.
+//! The site that copies is the *replica*, and the other site is its *source*. A site *leads* if it takes the pushes.
 //! These are roles of whole sites; the node that leads a cluster is called the *Raft leader* here.
 //!
-//! The source answers in `api/source.rs`, from what [`offer`] reads. On this site's Raft leader, [`worker`] starts the
+//! The primary answers in `api/source.rs`, from what [`offer`] reads. On this site's Raft leader, [`worker`] starts the
 //! work for the role of each `follow` document:
 //!
-//! - A follower [`read`]s changes through the [`link`] into the [`backlog`]. [`advance`] takes them from there, has
+//! - A replica [`read`]s changes through the [`link`] into the [`backlog`]. [`advance`] takes them from there, has
 //!   [`fetch`] copy their images, and proposes them to the log.
 //! - In every other role, [`role_check`] polls the other site, and [`roles`] decides what its answer means.
 //!
 //! Both copy [`documents`], and send reports about [`usage`]. [`switch`] changes roles for an operator. [`status`],
 //! [`requests`] and [`repair`] work on every node.
 //!
-//! The two sites **never** share a log or a quorum, and a push at the source never waits for a follower.
+//! The two sites **never** share a log or a quorum, and a push at the primary never waits for a replica.
 
 mod advance;
 mod backlog;
@@ -26,7 +26,6 @@ mod effect;
 mod error;
 mod failure;
 mod fetch;
-mod follower;
 mod link;
 mod notices;
 pub(crate) mod offer;
@@ -35,6 +34,7 @@ mod problems;
 pub(crate) mod protocol;
 mod read;
 mod repair;
+mod replica;
 mod requests;
 mod role_check;
 mod roles;

@@ -1,10 +1,10 @@
-//! What a site offers to a follower. Everything here does blocking I/O.
+//! What a site offers to a replica. Everything here does blocking I/O.
 //!
-//! A follower reads its own state through an [`Offer`] as well, to compare the two sites.
+//! A replica reads its own state through an [`Offer`] as well, to compare the two sites.
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, HistoryMark, SourcePosition};
+use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, HistoryMark, PrimaryPosition};
 use flotilla_raft::{
     Actor, Change, Changed, DocumentKind, DocumentName, ManifestRecord, Place, Registry, RepositoryName,
 };
@@ -12,7 +12,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::protocol::{
-    Claim, ClaimedRole, EntryKey, FollowerQuery, FormerImage, SiteInfo, SiteTerms, SourceEntry, SourceManifest,
+    Claim, ClaimedRole, EntryKey, FormerImage, ReplicaQuery, SiteInfo, SiteTerms, SourceEntry, SourceManifest,
     SourceOrigin, SourceRevision,
 };
 use crate::documents::in_force::Upstreams;
@@ -42,12 +42,12 @@ pub(crate) struct Offer {
     pub(crate) level: u32,
 }
 
-/// Some whole revisions of the source.
+/// Some whole revisions of the primary.
 pub(crate) struct ChangePage {
     /// The revisions that have changed followed repositories, in order.
     pub(crate) revisions: Vec<SourceRevision>,
     /// The position up to which `revisions` is complete.
-    pub(crate) end: SourcePosition,
+    pub(crate) end: PrimaryPosition,
 }
 
 /// Whether an offered manifest still exists, or is only kept for history.
@@ -149,7 +149,7 @@ impl Offer {
     }
 
     /// The position of an applied revision. A binary search finds the last change up to that revision.
-    pub(crate) fn position(&self, revision: u64) -> Read<SourcePosition> {
+    pub(crate) fn position(&self, revision: u64) -> Read<PrimaryPosition> {
         let mut low = 0;
         let mut high = revision;
         let mut changed_ms = 0;
@@ -164,7 +164,7 @@ impl Offer {
             }
             middle = low + high.saturating_sub(low) / 2;
         }
-        Ok(SourcePosition { revision, changed_ms })
+        Ok(PrimaryPosition { revision, changed_ms })
     }
 
     /// The point in the history at an applied revision.
@@ -172,14 +172,14 @@ impl Offer {
         Ok(HistoryMark { position: self.position(revision)?, era: self.registry.era_at(revision)? })
     }
 
-    /// Whether the position and the mark that a follower names are part of this site's history up to the revision
+    /// Whether the position and the mark that a replica names are part of this site's history up to the revision
     /// `applied`; `None` if there is no proof either way.
-    pub(crate) fn has_history(&self, asked: &FollowerQuery, applied: u64) -> Read<Option<bool>> {
+    pub(crate) fn has_history(&self, asked: &ReplicaQuery, applied: u64) -> Read<Option<bool>> {
         let position_mark = asked.position().map(|position| HistoryMark { position, era: 0 });
         let mut is_proven = None;
         // A later point proves the earlier ones, but not the other way round. So the verdict on the later mark counts.
         for mark in [position_mark, asked.known()].into_iter().flatten() {
-            let SourcePosition { revision, changed_ms } = mark.position;
+            let PrimaryPosition { revision, changed_ms } = mark.position;
             if revision > applied {
                 return Ok(Some(false));
             }
@@ -210,7 +210,7 @@ impl Offer {
     }
 
     /// Describes this site, as of an applied revision, for the asking site.
-    pub(crate) fn site(&self, asked: &FollowerQuery, revision: u64) -> Read<SiteInfo> {
+    pub(crate) fn site(&self, asked: &ReplicaQuery, revision: u64) -> Read<SiteInfo> {
         // The records are read once, so that no answer mixes the states before and after a switch.
         let records = self.registry.follows()?;
         let relation = self.relation(&records, asked.follower);
@@ -227,7 +227,7 @@ impl Offer {
         Ok(SiteInfo {
             cluster,
             position,
-            follows_you: relation.is_some_and(depends_on_source),
+            follows_you: relation.is_some_and(depends_on_primary),
             has_same_repositories,
             reached: exact.and_then(|record| record.position).map(|position| position.revision),
             took_over_at,
@@ -260,10 +260,10 @@ impl Offer {
 
     /// What this site says about itself at an applied revision. `all` has the
     /// records of all its `follow` documents.
-    pub(crate) fn terms(&self, all: &[FollowRecord], asked: &FollowerQuery, revision: u64) -> Read<SiteTerms> {
+    pub(crate) fn terms(&self, all: &[FollowRecord], asked: &ReplicaQuery, revision: u64) -> Read<SiteTerms> {
         let records = Vec::from_iter(all.iter().filter(|record| record.scope.overlaps(&self.scope)));
 
-        // A follower passes on the clusters that report to its own source.
+        // A replica passes on the clusters that report to its own source.
         let mut clusters = Vec::from_iter(self.registry.report_heads()?.iter().map(|(name, _)| name.name().to_owned()));
         for record in records.iter().filter(|record| record.role.copies()) {
             clusters.extend_from_slice(&record.standing.clusters);
@@ -282,14 +282,14 @@ impl Offer {
             clusters,
             copies_your_accounts,
             documents: self.documents_revision()?,
-            asked: self.registry.followers_asked()?,
+            asked: self.registry.replicas_asked()?,
             bookkeeping: following.map(|record| record.advanced).collect(),
             level: self.level,
         })
     }
 
     /// The next whole revisions after a position, up to the applied revision `last` at most.
-    pub(crate) fn changes(&self, after: SourcePosition, last: u64) -> Read<ChangePage> {
+    pub(crate) fn changes(&self, after: PrimaryPosition, last: u64) -> Read<ChangePage> {
         let mut revisions = Vec::<SourceRevision>::new();
         let mut end = after;
         let mut entry_count = 0;
@@ -304,7 +304,7 @@ impl Offer {
                     return Ok(ChangePage { revisions, end });
                 }
                 read_until = place;
-                end = SourcePosition { revision: place.revision, changed_ms: change.time_ms };
+                end = PrimaryPosition { revision: place.revision, changed_ms: change.time_ms };
 
                 let Some(entry) = self.entry(place, change)? else { continue };
                 entry_count += 1;
@@ -317,7 +317,7 @@ impl Offer {
                 break;
             }
         }
-        Ok(ChangePage { revisions, end: SourcePosition { revision: last, ..end } })
+        Ok(ChangePage { revisions, end: PrimaryPosition { revision: last, ..end } })
     }
 
     /// The entry for one change in the history; `None` if the change is not offered.
@@ -483,8 +483,8 @@ impl Offer {
     }
 }
 
-/// Whether a record makes this site depend on its source, so that the source cannot follow this site in turn.
-pub(crate) fn depends_on_source(record: &FollowRecord) -> bool {
+/// Whether a record makes this site depend on its primary, so that the primary cannot follow this site in turn.
+pub(crate) fn depends_on_primary(record: &FollowRecord) -> bool {
     record.role.copies() || matches!(record.role, FollowRole::Superseded { .. })
 }
 

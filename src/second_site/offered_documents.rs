@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::Levels;
-use flotilla_raft::secrets::{EndedRecord, EndedRecords, Fingerprint, SecretIndex as _};
+use flotilla_raft::secrets::{Fingerprint, RevocationRecord, RevocationRecords, SecretIndex as _};
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor};
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
@@ -95,7 +95,7 @@ impl Offer {
         }
         let mut text = self.stored_text(name)?;
         if self.level < Levels::SUPPORTED.highest {
-            // A reduced text has no comments. Without that about its source, the follower would fetch it in every round.
+            // A reduced text has no comments. Without that about its source, the replica would fetch it in every round.
             let reduced =
                 |text: String| Some(keeping_source(&readable::at_level(name, &text, self.level)?.text, &text));
             text = text.and_then(reduced);
@@ -199,7 +199,7 @@ impl Offer {
     /// Whether the last change of a document is a deletion that was not copied from another site.
     pub(super) fn was_deleted_here(&self, name: &DocumentName) -> Result<bool, StorageError> {
         let Some((_, version)) = self.registry.document_version(name, None)? else { return Ok(false) };
-        let is_copied = matches!(Actor::parse(actor::local(&version.actor)), Actor::Follower(_));
+        let is_copied = matches!(Actor::parse(actor::local(&version.actor)), Actor::Replica(_));
         Ok(version.text.is_none() && !is_copied)
     }
 
@@ -240,19 +240,19 @@ impl Offer {
 
     /// Prepares records of ended secrets for the other site. Secrets that still work here are left out: earlier
     /// releases and backups have left such records behind.
-    pub(crate) fn ended(&self, records: Vec<(String, EndedRecord)>) -> Result<SourceEnded, StorageError> {
+    pub(crate) fn ended(&self, records: Vec<(String, RevocationRecord)>) -> Result<SourceEnded, StorageError> {
         let disabled = self.registry.disabled_secrets()?;
-        let mut offered = EndedRecords::new();
+        let mut offered = RevocationRecords::new();
         let mut by_owners = EndedByOwners::default();
         for (account, record) in records {
             self.note_team(&account, &mut by_owners)?;
             let mut fingerprints = Vec::new();
             for fingerprint in record.fingerprints {
-                if !self.works_although_ended(fingerprint, &disabled)? {
+                if !self.works_although_revoked(fingerprint, &disabled)? {
                     fingerprints.push(fingerprint);
                 }
             }
-            offered.insert(account, EndedRecord { fingerprints, ..record });
+            offered.insert(account, RevocationRecord { fingerprints, ..record });
         }
         Ok(SourceEnded { accounts: offered, by_owners })
     }
@@ -283,7 +283,7 @@ impl Offer {
     }
 
     /// Whether a secret is recorded as ended, but an account here can still log in with it.
-    fn works_although_ended(
+    fn works_although_revoked(
         &self,
         fingerprint: Fingerprint,
         disabled: &BTreeSet<Fingerprint>,

@@ -7,7 +7,7 @@ use flotilla_raft::second_site::{FollowRecord, FollowRole};
 use flotilla_storage::StorageError;
 
 use super::SecondSites;
-use super::failure::SOURCE_REPLACED;
+use super::failure::PRIMARY_REPLACED;
 use super::role_check::{BOTH_LEAD, FOLLOWS_ITSELF};
 use super::status::{FollowState, FollowStatus};
 use crate::documents::scanner::ScannerKeys;
@@ -17,7 +17,7 @@ use crate::values::timestamp::duration;
 /// The lag at which a failure becomes a problem.
 const FAILS_AFTER_SECONDS: u64 = 10;
 
-/// The lag at which a follower counts as too slow, even without a failure.
+/// The lag at which a replica counts as too slow, even without a failure.
 const LAGS_AFTER_SECONDS: u64 = 5 * 60;
 
 /// The difference at which the clocks of two sites become a problem. It is large because a slow answer also looks like
@@ -183,7 +183,7 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
                  --dry-run, it gives that up and follows. If this site is to lead, run `flotilla follow take-over {name}`"
             ),
         ),
-        (FollowState::Stopped, _) if reason.contains(SOURCE_REPLACED) => stopped(
+        (FollowState::Stopped, _) if reason.contains(PRIMARY_REPLACED) => stopped(
             format!("has stopped: {reason}"),
             &format!(
                 "This site may have the only copy of its images: `flotilla follow take-over {name}` keeps them. Following \

@@ -1,11 +1,11 @@
-//! The requests of a follower, and the responses of its source. The sites may run different releases, so fields are
+//! The requests of a replica, and the responses of its primary. The sites may run different releases, so fields are
 //! only ever added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::command::{FollowAction, FollowStart};
-use flotilla_raft::second_site::{FollowScope, HistoryMark, Lead, Mirrored, SourcePosition};
-use flotilla_raft::secrets::EndedRecords;
+use flotilla_raft::second_site::{FollowScope, HistoryMark, Lead, Mirrored, PrimaryPosition};
+use flotilla_raft::secrets::RevocationRecords;
 use flotilla_raft::{
     ChangeNotes, CopyOrigin, DocumentName, OriginalChange, Place, Provenance, RepositoryName, Tag, TagPush, actor,
 };
@@ -16,24 +16,24 @@ use uuid::Uuid;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::scanner::KeyFingerprints;
 
-/// The error of a follower whose source waits for it in turn.
+/// The error of a replica whose source waits for it in turn.
 pub(crate) const NOBODY_LEADS: &str =
     "neither site leads, because each waits for the other: run `flotilla follow take-over` at the one that is to lead";
 
-/// The error of a follower whose source waits for a person.
-pub(super) const SOURCE_HAS_STOPPED: &str = "the other site has stopped, and takes no pushes: see `flotilla follow status` there. \
+/// The error of a replica whose source waits for a person.
+pub(super) const PRIMARY_HAS_STOPPED: &str = "the other site has stopped, and takes no pushes: see `flotilla follow status` there. \
     If no site leads, run `flotilla follow take-over` at the one that is to; if a third one does, point `urls` at it";
 
 /// What to do about a site below [`flotilla_raft::level::FLOOR`], after its name.
 pub(crate) const TOO_OLD: &str =
     "is too old for replication with the other one: upgrade it, and run `flotilla cluster upgrade` there";
 
-/// What every request of a follower says.
+/// What every request of a replica says.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]
 #[cfg_attr(test, into_params(parameter_in = Query))]
-pub(crate) struct FollowerQuery {
-    /// The id of the follower's cluster
+pub(crate) struct ReplicaQuery {
+    /// The id of the replica's cluster
     #[cfg_attr(test, param(value_type = String))]
     pub(crate) follower: Uuid,
     /// The followed repositories, separated by commas
@@ -47,33 +47,34 @@ pub(crate) struct FollowerQuery {
     pub(crate) revision: Option<u64>,
     /// From the same position
     pub(crate) changed_ms: Option<u64>,
-    /// The level of the follower's state. Without it, or below that of the previous release, the request is refused
+    /// The level of the replica's state. Without it, or below that of the previous release, the request is refused
     pub(crate) level: Option<u32>,
-    /// From the last `mark` that the follower has seen, which must be part of this cluster's history
+    /// From the last `mark` that the replica has seen, which must be part of this cluster's history
     pub(crate) known_revision: Option<u64>,
     /// From the same mark
     pub(crate) known_ms: Option<u64>,
     /// From the same mark
     pub(crate) known_era: Option<u64>,
-    /// The follower's lag in seconds. A site that only asks who leads leaves it out
+    /// The replica's lag in seconds. A site that only asks who leads leaves it out
     pub(crate) lag: Option<u64>,
-    /// The revision that the follower's tags equal
+    /// The revision that the replica's tags equal
     pub(crate) reached: Option<u64>,
-    /// The `documents` of the last response whose blocks the follower has
+    /// The `documents` of the last response whose blocks the replica has
     pub(crate) documents: Option<u64>,
-    /// The `asked` of the last response that the follower has sent a report for
+    /// The `asked` of the last response that the replica has sent a report for
     pub(crate) reported: Option<u64>,
 }
 
-impl FollowerQuery {
+impl ReplicaQuery {
     /// The position that the request names, if any.
-    pub(crate) fn position(&self) -> Option<SourcePosition> {
-        Some(SourcePosition { revision: self.revision?, changed_ms: self.changed_ms.unwrap_or_default() })
+    pub(crate) fn position(&self) -> Option<PrimaryPosition> {
+        Some(PrimaryPosition { revision: self.revision?, changed_ms: self.changed_ms.unwrap_or_default() })
     }
 
     /// The history mark that the request names, if any.
     pub(crate) fn known(&self) -> Option<HistoryMark> {
-        let position = SourcePosition { revision: self.known_revision?, changed_ms: self.known_ms.unwrap_or_default() };
+        let position =
+            PrimaryPosition { revision: self.known_revision?, changed_ms: self.known_ms.unwrap_or_default() };
         Some(HistoryMark { position, era: self.known_era.unwrap_or_default() })
     }
 }
@@ -86,7 +87,7 @@ pub(crate) struct SiteInfo {
     pub(crate) cluster: Uuid,
     /// Its current `revision`, confirmed by a majority, and the time of its last change, `changed_ms`.
     #[cfg_attr(test, schema(value_type = Object))]
-    pub(crate) position: SourcePosition,
+    pub(crate) position: PrimaryPosition,
     /// Whether it follows the asking site for any of the repositories.
     pub(crate) follows_you: bool,
     /// Whether it follows, or has followed, that site for exactly these.
@@ -95,7 +96,7 @@ pub(crate) struct SiteInfo {
     pub(crate) reached: Option<u64>,
     /// Its own position when it took over.
     #[cfg_attr(test, schema(value_type = Option<Object>))]
-    pub(crate) took_over_at: Option<SourcePosition>,
+    pub(crate) took_over_at: Option<PrimaryPosition>,
     #[serde(default)]
     pub(crate) terms: SiteTerms,
     /// Whether it was restored from a backup, or is being restored.
@@ -171,7 +172,7 @@ pub(crate) struct SiteTerms {
     pub(crate) copies_your_accounts: bool,
     /// The revision at which a copied document last changed.
     pub(crate) documents: u64,
-    /// The revision at which it last asked its followers for a report.
+    /// The revision at which it last asked its replicas for a report.
     pub(crate) asked: u64,
     /// Revisions at which it has only followed another site itself.
     pub(crate) bookkeeping: Vec<u64>,
@@ -242,21 +243,21 @@ pub(crate) struct SourceChanges {
     pub(crate) revisions: Vec<SourceRevision>,
     /// Up to where they are complete.
     #[cfg_attr(test, schema(value_type = Object))]
-    pub(crate) position: SourcePosition,
+    pub(crate) position: PrimaryPosition,
     /// The revision at which a copied document last changed.
     pub(crate) documents: u64,
-    /// The time at the source, in milliseconds since the Unix epoch.
+    /// The time at the primary, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
-    /// Whether these are the last, and the follower is to take over.
+    /// Whether these are the last, and the replica is to take over.
     pub(crate) hands_over: bool,
     #[serde(default)]
     pub(crate) terms: SiteTerms,
 }
 
 impl SourceChanges {
-    /// Whether nothing has happened after a position, except that the source has stored how far it has followed another
+    /// Whether nothing has happened after a position, except that the primary has stored how far it has followed another
     /// site.
-    pub(super) fn is_only_bookkeeping(&self, after: SourcePosition) -> bool {
+    pub(super) fn is_only_bookkeeping(&self, after: PrimaryPosition) -> bool {
         let mut revisions = after.revision.saturating_add(1)..=self.position.revision;
         self.revisions.is_empty()
             && !self.hands_over
@@ -270,7 +271,7 @@ impl SourceChanges {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceRevision {
     #[cfg_attr(test, schema(value_type = Object))]
-    pub(crate) position: SourcePosition,
+    pub(crate) position: PrimaryPosition,
     pub(crate) entries: Vec<SourceEntry>,
 }
 
@@ -326,7 +327,7 @@ pub(crate) struct SourceOrigin {
     pub(crate) actor: String,
     /// Its time, in milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
-    /// Whether the source has made it when it began to follow another site itself.
+    /// Whether the primary has made it when it began to follow another site itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_first_comparison: bool,
 }
@@ -350,12 +351,12 @@ impl SourceOrigin {
         }
     }
 
-    /// The origin that the follower records for its copy. `deletion` is [`SourceEntry::deletion`].
+    /// The origin that the replica records for its copy. `deletion` is [`SourceEntry::deletion`].
     pub(super) fn to_copy_origin(&self, deletion: Option<u64>) -> CopyOrigin {
         let original = OriginalChange { site: self.site, place: self.place, time_ms: self.time_ms };
         let provenance =
             if self.is_first_comparison { Provenance::FirstComparison } else { Provenance::Copied(original) };
-        // The source is trusted with its images, but must not fill the rows here with long names.
+        // The primary is trusted with its images, but must not fill the rows here with long names.
         let actor = self.actor.chars().take(ACTOR_MAX).collect();
         CopyOrigin { actor: Some(actor), notes: ChangeNotes { provenance, deletion } }
     }
@@ -419,7 +420,7 @@ impl SourceEntry {
         EntryKey::of_manifest(self.repository.clone(), self.digest)
     }
 
-    /// The origin that the follower records for its copy; `None` if the source has not said where the change was made.
+    /// The origin that the replica records for its copy; `None` if the primary has not said where the change was made.
     pub(super) fn origin(&self) -> Option<CopyOrigin> {
         self.origin.as_ref().map(|origin| origin.to_copy_origin(self.deletion))
     }
@@ -460,7 +461,7 @@ pub(super) fn name_hash(name: &str) -> u64 {
     digest.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
-/// A manifest, and the parts of it that the source has.
+/// A manifest, and the parts of it that the primary has.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceManifest {
@@ -482,7 +483,7 @@ pub(crate) struct SourceManifest {
     pub(crate) is_private: bool,
 }
 
-/// The documents that a follower copies.
+/// The documents that a replica copies.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct SourceDocuments {
@@ -532,7 +533,7 @@ pub(crate) const TEXTS_MAX: usize = 20;
 pub(crate) struct SourceEnded {
     /// By name, each with `revoked_ms` and `fingerprints`. A page without any is the last.
     #[cfg_attr(test, schema(value_type = BTreeMap<String, Object>))]
-    pub(crate) accounts: EndedRecords,
+    pub(crate) accounts: RevocationRecords,
     #[serde(default)]
     pub(crate) by_owners: EndedByOwners,
 }
@@ -547,7 +548,7 @@ pub(crate) struct EndedByOwners {
     pub(crate) unknown: BTreeSet<String>,
 }
 
-/// Things that a follower has, and that its source may once have had.
+/// Things that a replica has, and that its primary may once have had.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FormerItems {
@@ -557,7 +558,7 @@ pub(crate) struct FormerItems {
     pub(crate) documents: Vec<(DocumentName, Digest)>,
 }
 
-/// A manifest or a tag of a follower.
+/// A manifest or a tag of a replica.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FormerImage {
@@ -568,11 +569,11 @@ pub(crate) struct FormerImage {
     pub(crate) tag: Option<Tag>,
     #[cfg_attr(test, schema(value_type = String))]
     pub(crate) digest: Digest,
-    /// When the follower got the manifest, in milliseconds since the Unix epoch.
+    /// When the replica got the manifest, in milliseconds since the Unix epoch.
     pub(crate) time_ms: u64,
 }
 
-/// Whether the source has had each of these things, in their order. For an image, it must have had it first.
+/// Whether the primary has had each of these things, in their order. For an image, it must have had it first.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FormerAnswers {

@@ -1,28 +1,28 @@
-//! Runs the tasks of a follower. Two of them are defined here: one reads the changes of the source into the backlog,
+//! Runs the tasks of a replica. Two of them are defined here: one reads the changes of the source into the backlog,
 //! and one stores the lag.
 
 use std::time::Duration;
 
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::second_site::{FollowLag, SourcePosition};
+use flotilla_raft::second_site::{FollowLag, PrimaryPosition};
 use tokio::time::sleep;
 
 use super::advance::Advance;
-use super::backlog::{BacklogSummary, FollowerTask};
+use super::backlog::{BacklogSummary, ReplicaTask};
 use super::documents::UncopiedDocuments;
 use super::error::FollowError;
-use super::follower::Follower;
-use super::protocol::SOURCE_HAS_STOPPED;
-use crate::registry::other_clusters::contacts::SourceContact;
+use super::protocol::PRIMARY_HAS_STOPPED;
+use super::replica::Replica;
+use crate::registry::other_clusters::contacts::PrimaryContact;
 
-/// The pause between requests for changes while the source would answer at once.
+/// The pause between requests for changes while the primary would answer at once.
 const LONG_PAUSE: Duration = Duration::from_secs(2);
 
 /// The shortest time between two updates of the stored lag.
 const STORE_LAG_EVERY: Duration = Duration::from_millis(500);
 
-impl Follower {
-    /// Runs all tasks of the follower until one of them ends, or the role changes.
+impl Replica {
+    /// Runs all tasks of the replica until one of them ends, or the role changes.
     pub(super) async fn follow(self) -> Result<(), FollowError> {
         let result = tokio::select! {
             result = self.copy() => result,
@@ -46,11 +46,11 @@ impl Follower {
         self.act(action).await.map(drop)
     }
 
-    /// Checks the source, and then reads and applies its changes side by side.
+    /// Checks the primary, and then reads and applies its changes side by side.
     ///
-    /// If the source has never answered before, this only records who it is. The worker then starts again.
+    /// If the primary has never answered before, this only records who it is. The worker then starts again.
     async fn copy(&self) -> Result<(), FollowError> {
-        let source = self.retry(FollowerTask::Reading, || self.link.site(self.record.position)).await?;
+        let source = self.retry(ReplicaTask::Reading, || self.link.site(self.record.position)).await?;
         if self.record.source.is_none() {
             let action = if source.follows_or_is(self.link.own) {
                 FollowAction::KeepLeading
@@ -60,7 +60,7 @@ impl Follower {
             return self.act(action).await.map(drop);
         }
 
-        // A comparison begins at the current position of the source.
+        // A comparison begins at the current position of the primary.
         let start = match self.record.position {
             Some(position) if self.record.is_exact => position,
             _ => source.position,
@@ -70,14 +70,14 @@ impl Follower {
 
     /// Reads the changes after a position into the backlog. This runs ahead of the images, so blocks do not wait for
     /// them and the lag is known.
-    async fn keep_reading(&self, mut position: SourcePosition) -> Result<(), FollowError> {
+    async fn keep_reading(&self, mut position: PrimaryPosition) -> Result<(), FollowError> {
         let mut may_wait = false;
         loop {
-            let changes = self.retry(FollowerTask::Reading, || self.read_changes(position, may_wait)).await?;
+            let changes = self.retry(ReplicaTask::Reading, || self.read_changes(position, may_wait)).await?;
             may_wait = true;
 
             if changes.terms.has_stopped(&self.record.scope) {
-                self.set_error(FollowerTask::Reading, Some(&FollowError::Denied(SOURCE_HAS_STOPPED.to_owned())));
+                self.set_error(ReplicaTask::Reading, Some(&FollowError::Denied(PRIMARY_HAS_STOPPED.to_owned())));
             }
 
             let is_account_circle = self.here.has_accounts && changes.terms.copies_your_accounts;
@@ -96,19 +96,19 @@ impl Follower {
             }
             self.record_contact(now_ms, clock_ahead_ms, is_account_circle).await;
 
-            // In these cases the source would answer the next request at once, and this loop would spin.
+            // In these cases the primary would answer the next request at once, and this loop would spin.
             if is_full || hands_over {
                 sleep(LONG_PAUSE).await;
             }
         }
     }
 
-    /// Records in memory that the source has just answered, so that every node can show it without a log entry.
+    /// Records in memory that the primary has just answered, so that every node can show it without a log entry.
     async fn record_contact(&self, now_ms: u64, clock_ahead_ms: i64, is_account_circle: bool) {
         let UncopiedDocuments { unreadable, refused_robots, .. } = self.documents.lock().await.copier.uncopied();
         let mut backlog = self.backlog.lock();
         backlog.contact_ms = Some(now_ms);
-        let contact = SourceContact {
+        let contact = PrimaryContact {
             role_since: self.record.since,
             reached: backlog.idle_until,
             clock_ahead_ms,
@@ -116,7 +116,7 @@ impl Follower {
             refused_robots,
             is_account_circle,
         };
-        self.site.maintenance.contacts().hear_source(self.record.name.clone(), contact);
+        self.site.maintenance.contacts().hear_primary(self.record.name.clone(), contact);
     }
 
     /// Stores the lag, so that every node can show it.

@@ -48,11 +48,11 @@ impl SecondSites {
         }
     }
 
-    /// Erases what the source has deleted from a followed repository. Returns the revision, or `None` if the repository
+    /// Erases what the primary has deleted from a followed repository. Returns the revision, or `None` if the repository
     /// is not followed.
     ///
     /// # Errors
-    /// 403 if the source has deleted nothing there, if a block keeps the images, or if the `account` may be a copy; 503
+    /// 403 if the primary has deleted nothing there, if a block keeps the images, or if the `account` may be a copy; 503
     /// without a quorum.
     pub(crate) async fn erase_history(
         &self,
@@ -64,7 +64,7 @@ impl SecondSites {
 
         let this = self.clone();
         let copies = blocking_http(move || this.copies()).await?;
-        // After a restore or a switch, it is not known which accounts are copies until the source has listed them.
+        // After a restore or a switch, it is not known which accounts are copies until the primary has listed them.
         let are_unknown = record.standing.copies_accounts && !copies.keys().any(DocumentName::is_mirrored);
         if let Some(document) = Actor::parse(account).login_document()
             && (are_unknown || copies.contains_key(&document))
@@ -108,7 +108,7 @@ impl SecondSites {
         Ok(Some(Box::new(FollowedRead { record, image })))
     }
 
-    /// Turns a 404 into a 503 if the image is on its way, and otherwise adds a warning if the follower is behind.
+    /// Turns a 404 into a 503 if the image is on its way, and otherwise adds a warning if the replica is behind.
     pub(crate) fn explain(&self, read: &FollowedRead, error: HttpError) -> HttpError {
         let FollowedRead { record, image } = read;
         let is_missing = error.status_code() == StatusCode::NOT_FOUND;

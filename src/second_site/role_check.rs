@@ -65,7 +65,7 @@ impl RoleCheck {
         self.site.act(&self.record, action).await.map(drop)
     }
 
-    /// Whether the other site has to count this one among its followers.
+    /// Whether the other site has to count this one among its replicas.
     fn serves_copies(&self) -> bool {
         matches!(self.record.role, FollowRole::Stopped(_) | FollowRole::Superseded { .. })
     }

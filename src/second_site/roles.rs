@@ -1,7 +1,7 @@
 //! Decides what an answer of the other site means for the role of a document while this site does not follow
 //! (docs/adr/0030). Nothing here does I/O.
 
-use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, Lead, SourcePosition};
+use flotilla_raft::second_site::{FollowRecord, FollowRole, FollowScope, Lead, PrimaryPosition};
 use uuid::Uuid;
 
 use super::protocol::{Claim, ClaimedRole, SiteInfo};
@@ -14,7 +14,7 @@ pub(super) enum RoleChange {
     /// Stop taking pushes for these repositories, and give way to this lead.
     Yield(FollowScope, Lead),
     /// Follow the site that has accepted the hand-over, from this position.
-    Succeeded(SourcePosition),
+    Succeeded(PrimaryPosition),
 }
 
 /// This site, as far as roles depend on it.
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn a_hand_over_only_ends_without_a_question_if_the_successor_has_everything() {
         let handing_over = record(FollowRole::HandingOver, Lead::default());
-        let position = SourcePosition { revision: 77, changed_ms: 5 };
+        let position = PrimaryPosition { revision: 77, changed_ms: 5 };
         let successor = |reached| SiteInfo {
             has_same_repositories: true,
             reached: Some(reached),

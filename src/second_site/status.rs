@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Declared, SecondSites};
 use crate::peers::supervisor::WorkerFailure;
-use crate::registry::other_clusters::contacts::{Aged, SILENT_AFTER, SourceContact};
+use crate::registry::other_clusters::contacts::{Aged, PrimaryContact, SILENT_AFTER};
 use crate::values::timestamp::{duration, rfc3339};
 
 /// What a site does with the repositories of a `follow` document.
@@ -36,17 +36,17 @@ pub(crate) struct FollowStatus {
     /// The name of the document.
     pub(crate) name: String,
     pub(crate) state: FollowState,
-    /// The revision of the source at which its tags equal those here; null if there is none.
+    /// The revision of the primary at which its tags equal those here; null if there is none.
     pub(crate) revision: Option<u64>,
-    /// The last revision of the source up to which everything has arrived, also after a take-over.
+    /// The last revision of the primary up to which everything has arrived, also after a take-over.
     pub(crate) complete_revision: Option<u64>,
-    /// Whether the source may have changes that are missing here.
+    /// Whether the primary may have changes that are missing here.
     pub(crate) is_behind: bool,
     /// For how long that has been so.
     pub(crate) lag_seconds: u64,
     /// About how much the known ones still have to transfer.
     pub(crate) lag_bytes: u64,
-    /// When the source last answered, in RFC 3339 format.
+    /// When the primary last answered, in RFC 3339 format.
     pub(crate) last_contact: Option<String>,
     /// Why it does not continue.
     pub(crate) error: Option<String>,
@@ -56,10 +56,10 @@ pub(crate) struct FollowStatus {
     /// The last switch between the sites that this one knows of; null if there was none.
     #[serde(default)]
     pub(crate) switch: Option<SiteSwitch>,
-    /// Up to when all changes of the source have arrived, in RFC 3339 format; null if that is not known.
+    /// Up to when all changes of the primary have arrived, in RFC 3339 format; null if that is not known.
     #[serde(default)]
     pub(crate) complete_until: Option<String>,
-    /// Up to 20 tags that the source is known to have changed since, also after a take-over. They need the permission `audit`.
+    /// Up to 20 tags that the primary is known to have changed since, also after a take-over. They need the permission `audit`.
     #[serde(default)]
     pub(crate) missing_tags: Vec<String>,
     /// The number of all of them.
@@ -192,7 +192,7 @@ impl FollowStatus {
     }
 }
 
-/// Since when changes of the source may be missing here; `None` if this site is not behind. `is_waiting` says whether
+/// Since when changes of the primary may be missing here; `None` if this site is not behind. `is_waiting` says whether
 /// changes or a comparison are still to be applied.
 fn behind_since_ms(record: &FollowRecord, lag: &FollowLag, is_waiting: bool, now_ms: u64) -> Option<u64> {
     let contact_ms = if lag.contact_ms > 0 { lag.contact_ms } else { record.since_ms };
@@ -207,7 +207,7 @@ fn behind_since_ms(record: &FollowRecord, lag: &FollowLag, is_waiting: bool, now
     }
 }
 
-/// Up to when all changes of the source have arrived; `None` if that is not known.
+/// Up to when all changes of the primary have arrived; `None` if that is not known.
 fn complete_until_ms(record: &FollowRecord, lag: &FollowLag, is_waiting: bool) -> Option<u64> {
     if record.position.is_none() || !record.may_delete {
         None
@@ -220,7 +220,7 @@ fn complete_until_ms(record: &FollowRecord, lag: &FollowLag, is_waiting: bool) -
     }
 }
 
-/// When the source was last known to answer; `None` if it never has.
+/// When the primary was last known to answer; `None` if it never has.
 fn last_contact_ms(record: &FollowRecord, lag: &FollowLag) -> Option<u64> {
     let time_ms = lag.contact_ms.max(record.reached_ms);
     if time_ms > 0 { Some(time_ms) } else { None }
@@ -269,7 +269,7 @@ impl SecondSites {
     }
 
     /// The last answer that a document has received in its current role.
-    pub(super) fn contact(&self, record: &FollowRecord) -> Option<Aged<SourceContact>> {
+    pub(super) fn contact(&self, record: &FollowRecord) -> Option<Aged<PrimaryContact>> {
         self.maintenance.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
     }
 
@@ -318,7 +318,7 @@ impl SecondSites {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_raft::second_site::{FollowScope, SourcePosition};
+    use flotilla_raft::second_site::{FollowScope, PrimaryPosition};
 
     use super::*;
 
@@ -326,7 +326,7 @@ mod tests {
 
     fn status(role: FollowRole, lag: FollowLag) -> FollowStatus {
         let mut record = FollowRecord::new("follow/a".parse().unwrap(), FollowScope::default(), role);
-        record.position = Some(SourcePosition { revision: 7, changed_ms: 0 });
+        record.position = Some(PrimaryPosition { revision: 7, changed_ms: 0 });
         record.is_exact = true;
         record.may_delete = true;
         let missing = MissingTags { names: vec!["app:v1".to_owned()], total: 1 };

@@ -1,4 +1,4 @@
-//! Keeps an image that the source has deleted for as long as it runs here, and deletes it afterwards.
+//! Keeps an image that the primary has deleted for as long as it runs here, and deletes it afterwards.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl SecondSites {
             if let Err(error) = self.sweep(record, known.clone()).await {
                 tracing::warn!(follow = record.name.name(), %error, "images that the other site has deleted stay for now");
             }
-            // However often the source deletes, the API servers get a rest.
+            // However often the primary deletes, the API servers get a rest.
             sleep(ASK_EVERY.min(REST_FACTOR * asked.elapsed())).await;
         }
     }

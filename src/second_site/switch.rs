@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::compare::{Comparison, Difference, DocumentDifferences};
 use super::link::SiteLink;
 use super::offer::{ChangePage, Offer};
-use super::protocol::{SOURCE_HAS_STOPPED, SiteInfo};
+use super::protocol::{PRIMARY_HAS_STOPPED, SiteInfo};
 use super::status::{FollowStatus, SiteSwitch};
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::documents::follow::Follow;
@@ -30,10 +30,10 @@ const ATTEMPTS_MAX: usize = 5;
 /// How long a hand-over waits for the other site to nearly catch up, and again for it to accept the lead.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// A hand-over only begins once the oldest change that the follower lacks is younger than this.
+/// A hand-over only begins once the oldest change that the replica lacks is younger than this.
 const HAND_OVER_LAG_MAX: Duration = Duration::from_secs(3);
 
-/// A hand-over only begins once the follower lacks at most this many bytes.
+/// A hand-over only begins once the replica lacks at most this many bytes.
 const HAND_OVER_BYTES_MAX: u64 = 4 << 20;
 
 /// The pause between two checks while waiting for a change.
@@ -167,12 +167,12 @@ impl SecondSites {
     ///
     /// # Errors
     /// 409 with the reason if the other site does not answer; 404 without such a document; 503 without a quorum.
-    pub(crate) async fn ask_source(&self, name: &DocumentName) -> Result<SiteInfo, HttpError> {
+    pub(crate) async fn ask_primary(&self, name: &DocumentName) -> Result<SiteInfo, HttpError> {
         let ActiveFollow { follow, record } = self.current(name).await?;
         let mut link = self.link(follow).await?;
         let mut position = None;
         if record.role == FollowRole::Following {
-            link.require_source_of(&record);
+            link.require_primary_of(&record);
             position = record.position;
         }
         let answer = timeout(FIRST_ANSWER_WITHIN, link.site(position)).await;
@@ -238,7 +238,7 @@ impl SecondSites {
     pub(crate) async fn hand_over(&self, name: &DocumentName) -> Result<FollowStatus, HttpError> {
         let ActiveFollow { follow, record } = self.current(name).await?;
         if record.role == FollowRole::Leading {
-            let ready = self.await_follower(&self.link(follow).await?).await;
+            let ready = self.await_replica(&self.link(follow).await?).await;
             let action =
                 ready.map_err(|error| HttpError::conflict(format!("nothing was changed: {}", error.message())))?;
             self.change_role(&record, action).await?;
@@ -279,7 +279,7 @@ impl SecondSites {
 
     /// Waits until the other site has nearly caught up, so that pushes will only pause briefly. Returns the action that
     /// pauses them.
-    async fn await_follower(&self, link: &SiteLink) -> Result<FollowAction, HttpError> {
+    async fn await_replica(&self, link: &SiteLink) -> Result<FollowAction, HttpError> {
         let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         while Instant::now() < deadline {
             let site = link.site(None).await?;
@@ -353,7 +353,7 @@ impl SecondSites {
         Ok(found)
     }
 
-    /// Compares all images and documents, and lists what this site has and the source lacks. Changes nothing.
+    /// Compares all images and documents, and lists what this site has and the primary lacks. Changes nothing.
     async fn only_here(&self, link: &SiteLink, source: &SiteInfo) -> Result<OnlyHere, HttpError> {
         let here = self.offer(&link.follow);
         let comparison = Comparison { link, here: &here, source, checks_history: true };
@@ -452,7 +452,7 @@ fn check_direction(record: &FollowRecord, other: &SiteInfo, options: ResumeOptio
         ));
     }
     if other.terms.has_stopped(&record.scope) {
-        return Err(HttpError::conflict(SOURCE_HAS_STOPPED));
+        return Err(HttpError::conflict(PRIMARY_HAS_STOPPED));
     }
     if !options.is_forced
         && let Some(switch) = &later_switch

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_raft::secrets::{EndedRecords, SecretIndex as _};
+use flotilla_raft::secrets::{RevocationRecords, SecretIndex as _};
 use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use flotilla_storage::StorageError;
 
@@ -112,7 +112,7 @@ pub(super) fn spare_own_tokens(
     here: &Offer,
     follow: &DocumentName,
     by_owners: &EndedByOwners,
-    records: &mut EndedRecords,
+    records: &mut RevocationRecords,
 ) -> Result<BTreeSet<DocumentName>, StorageError> {
     let copied = here.registry.follow_copied(follow)?;
     let knows_copies = copied.is_some();

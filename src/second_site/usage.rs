@@ -1,4 +1,4 @@
-//! Tells the source what runs and what is pulled here, so that its retention spares that (docs/adr/0030), and its
+//! Tells the primary what runs and what is pulled here, so that its retention spares that (docs/adr/0030), and its
 //! counts include these pulls.
 
 use std::cmp::Reverse;
@@ -14,39 +14,39 @@ use super::error::FollowError;
 use super::link::{ReportRequest, SiteLink};
 use crate::documents::cluster::REPORT_EVERY;
 use crate::process::blocking::blocking;
-use crate::registry::other_clusters::follower_counts::FollowerCount;
-use crate::registry::other_clusters::followers::{FollowerPull, FollowerReport};
 use crate::registry::other_clusters::protocol::ENTRIES_MAX;
+use crate::registry::other_clusters::replica_counts::FollowerCount;
+use crate::registry::other_clusters::replicas::{FollowerPull, FollowerReport};
 
-/// How often to check whether a report is due, unless the source asks for one.
+/// How often to check whether a report is due, unless the primary asks for one.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The pause after a report has failed.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// The shortest time between two reports, however often the source asks.
+/// The shortest time between two reports, however often the primary asks.
 const PAUSE_AFTER_SUCCESS: Duration = Duration::from_millis(500);
 
-/// How long a report that the source has asked for waits for new reports from this site's Kubernetes clusters.
+/// How long a report that the primary has asked for waits for new reports from this site's Kubernetes clusters.
 const CLUSTERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// How far each report reaches back before the previous one, in milliseconds. Pulls are recorded a little after they
 /// happen.
 const OVERLAP_MS: u64 = 10 * 60 * 1000;
 
-/// The last report that the source has accepted.
+/// The last report that the primary has accepted.
 #[derive(Clone, Copy)]
 struct SentReport {
     /// When the report was begun, by the monotonic clock.
     at: Instant,
     /// When the report was begun, in milliseconds since the Unix epoch.
     time_ms: u64,
-    /// The revision at which the source had last asked for reports.
+    /// The revision at which the primary had last asked for reports.
     asked: u64,
 }
 
 impl SecondSites {
-    /// Reports every few minutes, and whenever the source asks for it.
+    /// Reports every few minutes, and whenever the primary asks for it.
     pub(super) async fn keep_reporting(&self, link: &SiteLink) -> Infallible {
         let mut last: Option<SentReport> = None;
         let mut last_error = String::new();
@@ -84,7 +84,7 @@ impl SecondSites {
         }
     }
 
-    /// Sends one report, with the images that run here and the pulls since `since_ms`. It answers the source's request
+    /// Sends one report, with the images that run here and the pulls since `since_ms`. It answers the primary's request
     /// from the revision `asked`.
     async fn report(&self, link: &SiteLink, source: uuid::Uuid, since_ms: u64, asked: u64) -> Result<(), FollowError> {
         // A node that does not answer reports its pulls later.

@@ -7,8 +7,8 @@ use flotilla_raft::{Actor, DocumentKind, DocumentName, WholeState as _, actor};
 use tokio::time::timeout;
 
 use super::error::FollowError;
-use super::follower::{Follower, Transfers};
 use super::link::SiteLink;
+use super::replica::{Replica, Transfers};
 use super::role_check::RoleCheck;
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::peers::supervisor::Worker;
@@ -52,7 +52,7 @@ impl Worker for SiteWorker {
     }
 
     async fn work(&mut self, transfers: &Transfers) -> anyhow::Result<()> {
-        let actor = Actor::Follower(self.declared.name.name()).into();
+        let actor = Actor::Replica(self.declared.name.name()).into();
         Ok(actor::on_behalf_of(actor, self.run_once(transfers)).await?)
     }
 }
@@ -66,7 +66,7 @@ impl SiteWorker {
         self.declared.record = site.consensus.registry().follow(&self.declared.name)?;
         let Some(record) = self.declared.in_effect().cloned() else { return site.define(&self.declared, &link).await };
         if record.role == FollowRole::Following {
-            return Follower::new(site.clone(), record, link, transfers.clone()).follow().await;
+            return Replica::new(site.clone(), record, link, transfers.clone()).follow().await;
         }
         transfers.lock().clear();
         RoleCheck::new(site.clone(), record, link).run().await

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{DocumentChange, DocumentCondition, documents_bytes};
 use crate::names::DocumentName;
 use crate::rules::{RuleSet, SpaceRules};
-use crate::secrets::{EndedRecords, Fingerprint, HeldSecrets, SecretTerms};
+use crate::secrets::{Fingerprint, HeldSecrets, RevocationRecords, SecretTerms};
 
 /// Documents to put and delete in one step, with everything that apply needs to know about their texts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,13 +34,13 @@ pub struct AccountsChange {
     pub held: Vec<HeldSecrets>,
     /// How the rule for secrets applies.
     pub terms: SecretTerms,
-    /// The users and issuers whose personal tokens and sessions end, named as in [`EndedRecords`].
+    /// The users and issuers whose personal tokens and sessions end, named as in [`RevocationRecords`].
     pub revoked: Vec<String>,
     /// The time of the revocations in `revoked`, in milliseconds since the Unix epoch. The clock of the state would not
     /// do: it never recovers from a wrong date.
     pub now_ms: u64,
     /// The secrets and sessions that have ended according to a backup or another site.
-    pub ended: EndedRecords,
+    pub ended: RevocationRecords,
     /// Secrets that end, and stop working, although their accounts keep them. Each fingerprint includes the name of its
     /// account.
     pub disabled: Vec<Fingerprint>,
@@ -73,7 +73,7 @@ impl AccountsChange {
 }
 
 /// The approximate size of the held and the ended secrets, in bytes.
-pub(super) fn secrets_bytes(held: &[HeldSecrets], ended: &EndedRecords) -> usize {
+pub(super) fn secrets_bytes(held: &[HeldSecrets], ended: &RevocationRecords) -> usize {
     let fingerprints: usize = ended.values().map(|record| size_of_val(&record.fingerprints[..])).sum();
     (held.len() + ended.len()) * ACCOUNT_BYTES + fingerprints
 }

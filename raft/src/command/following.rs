@@ -8,7 +8,7 @@ use super::{AccountsChange, ManifestPut};
 use crate::names::{DocumentName, RepositoryName};
 use crate::provenance::CopyOrigin;
 use crate::second_site::{
-    CopiedChange, FollowLag, FollowScope, HistoryMark, Lead, Mirrored, MissingTags, SavedRole, SourcePosition,
+    CopiedChange, FollowLag, FollowScope, HistoryMark, Lead, Mirrored, MissingTags, PrimaryPosition, SavedRole,
 };
 
 /// A change for one `follow` document.
@@ -29,7 +29,7 @@ pub struct FollowCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowAction {
     /// Puts a version of the document into effect, by the rules of level 7. It never turns a leading site into a
-    /// follower.
+    /// replica.
     Declare {
         /// The revision of the version of the document.
         document: u64,
@@ -38,7 +38,7 @@ pub enum FollowAction {
         /// For a new document: whether this site leads, because the other site follows it.
         leads: bool,
     },
-    /// Records the cluster id of the source, unless one is already known.
+    /// Records the cluster id of the primary, unless one is already known.
     Bind(Uuid),
     /// Stops copying or comparing, and waits for a person. The text says why.
     Stop(String),
@@ -46,23 +46,23 @@ pub enum FollowAction {
     Lead,
     /// Pauses pushes, so that the cluster with this id can accept the lead.
     HandOver(Uuid),
-    /// Makes this site follow, by the rules of level 7. It may then delete what the source lacks.
+    /// Makes this site follow, by the rules of level 7. It may then delete what the primary lacks.
     Resume {
-        /// The cluster id of the source.
+        /// The cluster id of the primary.
         source: Uuid,
-        /// The position at which the tags here are known to equal the source's; `None` to compare them.
-        position: Option<SourcePosition>,
+        /// The position at which the tags here are known to equal the primary's; `None` to compare them.
+        position: Option<PrimaryPosition>,
     },
-    /// Stores a manifest of the source without a tag, by the rules of level 7.
+    /// Stores a manifest of the primary without a tag, by the rules of level 7.
     Store {
         /// The manifest.
         put: Box<ManifestPut>,
-        /// When the source got the manifest, in milliseconds since the Unix epoch.
+        /// When the primary got the manifest, in milliseconds since the Unix epoch.
         time_ms: u64,
-        /// Whether the source lacks some of the blobs or manifests that the manifest names.
+        /// Whether the primary lacks some of the blobs or manifests that the manifest names.
         is_partial: bool,
     },
-    /// Applies changes of the source, all or none, and moves the position with them, by the rules of level 7.
+    /// Applies changes of the primary, all or none, and moves the position with them, by the rules of level 7.
     Advance {
         /// The action is only applied if this still equals [`crate::second_site::FollowRecord::advanced`].
         base: u64,
@@ -70,22 +70,22 @@ pub enum FollowAction {
         changes: Vec<(RepositoryName, Mirrored)>,
         /// Whether deleted manifests stay until a `Sweep`, because something may run them.
         postpones: bool,
-        /// The position after the changes; `None` if the tags then match no revision of the source.
-        position: Option<SourcePosition>,
+        /// The position after the changes; `None` if the tags then match no revision of the primary.
+        position: Option<PrimaryPosition>,
     },
     /// Deletes manifests whose deletion was postponed.
     Sweep(Vec<(RepositoryName, Digest)>),
-    /// Records how far this site is behind its source, and the last error.
+    /// Records how far this site is behind its primary, and the last error.
     Note {
         /// The lag to store.
         lag: FollowLag,
-        /// The images that are on their way, each as the hash of its name and its revision at the source; `None` keeps
+        /// The images that are on their way, each as the hash of its name and its revision at the primary; `None` keeps
         /// the stored list.
         coming: Option<Vec<(u64, u64)>>,
     },
-    /// Records which documents the source has, with the digests of their texts.
+    /// Records which documents the primary has, with the digests of their texts.
     Copied(Vec<(DocumentName, Digest)>),
-    /// Puts a version of the document, or new caches, into effect. It never turns a leading site into a follower.
+    /// Puts a version of the document, or new caches, into effect. It never turns a leading site into a replica.
     Define {
         /// The revision of the version of the document.
         document: u64,
@@ -132,38 +132,38 @@ pub enum FollowAction {
     },
     /// Makes this site follow.
     Begin {
-        /// The cluster id of the source.
+        /// The cluster id of the primary.
         source: Uuid,
-        /// The lead of the source.
+        /// The lead of the primary.
         lead: Lead,
-        /// The paths of the source's upstreams.
+        /// The paths of the primary's upstreams.
         caches: FollowScope,
-        /// The point in the history of the source at which this site decided to follow.
+        /// The point in the history of the primary at which this site decided to follow.
         known: Option<HistoryMark>,
         /// How the sites become equal.
         start: FollowStart,
     },
-    /// Records that the source has images in a repository that is a cache here.
+    /// Records that the primary has images in a repository that is a cache here.
     LeaveOut(RepositoryName),
-    /// Stores a manifest of the source without a tag, and records where it came from.
+    /// Stores a manifest of the primary without a tag, and records where it came from.
     StoreCopy {
         /// The manifest.
         put: Box<ManifestPut>,
-        /// When the source got the manifest, in milliseconds since the Unix epoch.
+        /// When the primary got the manifest, in milliseconds since the Unix epoch.
         time_ms: u64,
-        /// Whether the source lacks some of the blobs or manifests that the manifest names.
+        /// Whether the primary lacks some of the blobs or manifests that the manifest names.
         is_partial: bool,
         /// Who pushed the manifest, and where.
         origin: CopyOrigin,
     },
-    /// Applies changes of the source, all or none, and moves the position with them. Each change keeps its origin.
+    /// Applies changes of the primary, all or none, and moves the position with them. Each change keeps its origin.
     Repeat {
         /// The action is only applied if this still equals [`crate::second_site::FollowRecord::advanced`].
         base: u64,
         /// The changes, in order. Each tag is named once.
         changes: Vec<CopiedChange>,
-        /// The position after the changes; `None` if the tags then match no revision of the source.
-        position: Option<SourcePosition>,
+        /// The position after the changes; `None` if the tags then match no revision of the primary.
+        position: Option<PrimaryPosition>,
         /// A point in the history of the source that is no earlier than the changes.
         known: Option<HistoryMark>,
     },
@@ -176,17 +176,17 @@ pub enum FollowAction {
         /// A point in the history of the source that is no earlier than the documents.
         known: Option<HistoryMark>,
     },
-    /// Records how far this site is behind its source, with the names of the tags that are on their way.
+    /// Records how far this site is behind its primary, with the names of the tags that are on their way.
     Progress {
         /// The lag to store.
         lag: FollowLag,
-        /// The images that are on their way, each as the hash of its name and its revision at the source; `None` keeps
+        /// The images that are on their way, each as the hash of its name and its revision at the primary; `None` keeps
         /// the stored list.
         coming: Option<Vec<(u64, u64)>>,
         /// The tags that are on their way.
         missing: MissingTags,
     },
-    /// Erases what the source has deleted from a repository. If that is too much for one entry, the answer is
+    /// Erases what the primary has deleted from a repository. If that is too much for one entry, the answer is
     /// [`crate::Outcome::Unfinished`].
     Erase(RepositoryName),
     /// Creates a record without a document, which stops pushes because a replica says that it has taken over. From level
@@ -212,14 +212,14 @@ pub enum FirstRole {
     Following,
 }
 
-/// How a site that begins to follow becomes equal to its source.
+/// How a site that begins to follow becomes equal to its primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FollowStart {
-    /// The site already equals its source at this position.
-    At(SourcePosition),
+    /// The site already equals its primary at this position.
+    At(PrimaryPosition),
     /// The site compares everything, and stops if it would lose something.
     Comparing,
-    /// The site compares everything, and a person has agreed to lose what the source lacks.
+    /// The site compares everything, and a person has agreed to lose what the primary lacks.
     Discarding,
 }
 

@@ -6,7 +6,7 @@ use flotilla_storage::StorageError;
 
 use super::Registry;
 use crate::names::DocumentName;
-use crate::secrets::{AccountSecret, EndedRecord, EndedRecords, Fingerprint, SecretIndex};
+use crate::secrets::{AccountSecret, Fingerprint, RevocationRecord, RevocationRecords, SecretIndex};
 use crate::state_machine::keys;
 use crate::state_machine::logouts::Logouts;
 
@@ -22,20 +22,20 @@ impl Registry {
     }
 
     /// The record of the secrets and sessions that have ended for one account. The account is named as in
-    /// [`EndedRecords`].
-    pub fn ended_record(&self, account: &str) -> Result<EndedRecord, StorageError> {
-        Ok(self.row(&keys::ended_record(account))?.unwrap_or_default())
+    /// [`RevocationRecords`].
+    pub fn revocation_record(&self, account: &str) -> Result<RevocationRecord, StorageError> {
+        Ok(self.row(&keys::revocation_record(account))?.unwrap_or_default())
     }
 
     /// Visits the records of the accounts after `after`, in order, for as long as `visit` returns `true`. Accounts are
-    /// named as in [`EndedRecords`].
-    pub fn each_ended_record(
+    /// named as in [`RevocationRecords`].
+    pub fn each_revocation_record(
         &self,
         after: &str,
-        mut visit: impl FnMut(String, EndedRecord) -> bool,
+        mut visit: impl FnMut(String, RevocationRecord) -> bool,
     ) -> Result<(), StorageError> {
-        let prefix = keys::ended_record("");
-        let mut after = keys::ended_record(after);
+        let prefix = keys::revocation_record("");
+        let mut after = keys::revocation_record(after);
         while let Some((key, stored)) = self.stored_rows(&prefix, Some(after.as_slice()), 1)?.pop() {
             if let Some(record) = self.scanned(&key, &stored)?
                 && !visit(keys::text_after(&key, prefix.len())?, record)
@@ -54,9 +54,9 @@ impl Registry {
     }
 
     /// The records of the ended secrets and sessions of all accounts.
-    pub fn ended_records(&self) -> Result<EndedRecords, StorageError> {
-        let mut records = EndedRecords::new();
-        self.each_ended_record("", |account, record| {
+    pub fn revocation_records(&self) -> Result<RevocationRecords, StorageError> {
+        let mut records = RevocationRecords::new();
+        self.each_revocation_record("", |account, record| {
             records.insert(account, record);
             true
         })?;
@@ -75,6 +75,6 @@ impl SecretIndex for Registry {
     }
 
     fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {
-        Ok(!self.stored_rows(&keys::ended_secret(mark), None, 1)?.is_empty())
+        Ok(!self.stored_rows(&keys::revoked_secret(mark), None, 1)?.is_empty())
     }
 }

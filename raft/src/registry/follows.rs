@@ -1,15 +1,15 @@
-//! How far this site has followed others, and what its own followers have reported.
+//! How far this site has followed others, and what its own replicas have reported.
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::Registry;
 use crate::names::{DocumentName, RepositoryName};
 use crate::other_clusters::ReportedImage;
-use crate::second_site::{ERAS_MAX, Era, FollowLag, FollowRecord, FollowerRecord, HistoryMark, MissingTags};
+use crate::second_site::{ERAS_MAX, Era, FollowLag, FollowRecord, HistoryMark, MissingTags, ReplicaRecord};
 use crate::second_site_records::FollowRecords;
 use crate::state_machine::keys;
 
-/// A manifest that the source has deleted, and that is still here.
+/// A manifest that the primary has deleted, and that is still here.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PostponedManifest {
     /// The repository that holds the manifest.
@@ -41,13 +41,13 @@ impl Registry {
         Ok(if is_cache { None } else { Some(record) })
     }
 
-    /// How far a `follow` document is behind its source.
+    /// How far a `follow` document is behind its primary.
     pub fn follow_lag(&self, name: &DocumentName) -> Result<FollowLag, StorageError> {
         Ok(self.row(&keys::follow_lag(name.name()))?.unwrap_or_default())
     }
 
     /// The images that are on their way from the source of a `follow` document, each as the hash of its name and its
-    /// revision at the source.
+    /// revision at the primary.
     pub fn follow_coming(&self, name: &DocumentName) -> Result<Vec<(u64, u64)>, StorageError> {
         Ok(self.row(&keys::follow_coming(name.name()))?.unwrap_or_default())
     }
@@ -94,8 +94,8 @@ impl Registry {
         Ok(is_in_eras(&eras, mark))
     }
 
-    /// The last reports of this site's followers, with their keys.
-    pub fn followers(&self) -> Result<Vec<(String, FollowerRecord)>, StorageError> {
+    /// The last reports of this site's replicas, with their keys.
+    pub fn followers(&self) -> Result<Vec<(String, ReplicaRecord)>, StorageError> {
         let prefix = keys::follower("");
         let mut found = Vec::new();
         self.each_row(&prefix, |key, stored| {
@@ -107,24 +107,24 @@ impl Registry {
         Ok(found)
     }
 
-    /// Whether the last report of the follower with this key may lack images that run there.
-    pub fn is_follower_unsure(&self, key: &str) -> Result<bool, StorageError> {
-        Ok(self.stored(&keys::follower_unsure(key))?.is_some())
+    /// Whether the last report of the replica with this key may lack images that run there.
+    pub fn is_replica_unsure(&self, key: &str) -> Result<bool, StorageError> {
+        Ok(self.stored(&keys::replica_unsure(key))?.is_some())
     }
 
-    /// The images in the last report of the follower with this key.
-    pub fn follower_images(&self, key: &str) -> Result<Vec<ReportedImage>, StorageError> {
+    /// The images in the last report of the replica with this key.
+    pub fn replica_images(&self, key: &str) -> Result<Vec<ReportedImage>, StorageError> {
         let mut images = Vec::new();
         for bucket in 0..=u8::MAX {
-            let stored: Option<Vec<ReportedImage>> = self.row(&keys::follower_images(key, bucket))?;
+            let stored: Option<Vec<ReportedImage>> = self.row(&keys::replica_images(key, bucket))?;
             images.extend(stored.unwrap_or_default());
         }
         Ok(images)
     }
 
-    /// The revision at which all followers were last asked for a report; 0 if never.
-    pub fn followers_asked(&self) -> Result<u64, StorageError> {
-        Ok(self.row(&keys::followers_asked())?.unwrap_or(0))
+    /// The revision at which all replicas were last asked for a report; 0 if never.
+    pub fn replicas_asked(&self) -> Result<u64, StorageError> {
+        Ok(self.row(&keys::replicas_asked())?.unwrap_or(0))
     }
 }
 
@@ -147,14 +147,14 @@ fn is_in_eras(eras: &[Era], mark: HistoryMark) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::second_site::SourcePosition;
+    use crate::second_site::PrimaryPosition;
 
     #[test]
     fn a_mark_from_after_the_copy_of_a_disk_is_not_part_of_its_history() {
         // The copy was made at revision 20 and time 500. Its election has taken revision 21.
         let eras = [Era { began: 10, id: 7, previous_ms: 0 }, Era { began: 22, id: 8, previous_ms: 500 }];
         let has = |revision, changed_ms, era| {
-            is_in_eras(&eras, HistoryMark { position: SourcePosition { revision, changed_ms }, era })
+            is_in_eras(&eras, HistoryMark { position: PrimaryPosition { revision, changed_ms }, era })
         };
         assert_eq!([has(20, 500, 7), has(21, 500, 7), has(30, 900, 8)], [Some(true); 3]);
         assert_eq!([has(21, 600, 7), has(30, 900, 7), has(30, 900, 9), has(5, 0, 7)], [Some(false); 4]);

@@ -186,7 +186,7 @@ impl Registry {
         Ok(self.row(&keys::blocks_floor())?.unwrap_or(0))
     }
 
-    /// Up to `limit` changes after a position, in order. Leaves out the changes that are reported only to followers.
+    /// Up to `limit` changes after a position, in order. Leaves out the changes that are reported only to replicas.
     pub fn changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         let mut changes = self.changes_where(after, limit, is_reported)?;
         let clock_history = self.clock_history()?;
@@ -196,13 +196,13 @@ impl Registry {
         Ok(changes)
     }
 
-    /// Up to `limit` changes after a position, in order, including the changes that are reported only to followers.
-    /// Followers recognize the history by their times, so a reset of the clock does not correct these.
+    /// Up to `limit` changes after a position, in order, including the changes that are reported only to replicas.
+    /// Replicas recognize the history by their times, so a reset of the clock does not correct these.
     pub fn all_changes(&self, after: Place, limit: usize) -> Result<Vec<(Place, Change)>, StorageError> {
         self.changes_where(after, limit, |_| true)
     }
 
-    /// The changes of one revision, without those that are reported only to followers.
+    /// The changes of one revision, without those that are reported only to replicas.
     pub fn changes_at(&self, revision: u64) -> Result<Vec<Change>, StorageError> {
         let mut changes = Vec::new();
         let mut row_before = CHANGES.before(revision);
@@ -287,7 +287,7 @@ impl Registry {
     }
 }
 
-/// Whether a change is also reported to others than followers.
+/// Whether a change is also reported to others than replicas.
 fn is_reported(change: &Change) -> bool {
     !matches!(change.what, Changed::TagRenew | Changed::LateBlob)
 }

@@ -14,9 +14,9 @@ use crate::records::{
     BlobRecord, Change, DocumentVersion, FormerManifest, LinkRecord, ManifestRecord, Parents, Referrer,
     RepositoryDeletion, RepositoryRecord, RulesRecord, ShelvedBlob, SpaceRecord, TagRecord, TagVersion, TotalSize,
 };
-use crate::second_site::{Era, FollowLag, FollowerRecord, MissingTags};
+use crate::second_site::{Era, FollowLag, MissingTags, ReplicaRecord};
 use crate::second_site_records::FollowRecords;
-use crate::secrets::{AccountSecret, EndedRecord, Fingerprint};
+use crate::secrets::{AccountSecret, Fingerprint, RevocationRecord};
 use crate::state_machine::journal::envelopes;
 use crate::state_machine::{ClusterLayout, keys};
 use crate::state_store::{AppliedRow, Checksum};
@@ -122,7 +122,7 @@ impl Registry {
             keys::changes_floor(),
             keys::blocks_floor(),
             keys::reports_requested(),
-            keys::followers_asked(),
+            keys::replicas_asked(),
         ];
         if number_keys.iter().any(|known| key == known)
             || key.starts_with(&keys::kind_revisions())
@@ -163,7 +163,7 @@ impl Registry {
         } else if is(keys::disabled_secrets()) {
             self.verify_as::<Vec<Fingerprint>>(key, stored)
         } else if key.starts_with(&keys::follower("")) {
-            self.verify_as::<FollowerRecord>(key, stored)
+            self.verify_as::<ReplicaRecord>(key, stored)
         } else if key.starts_with(&keys::follow_missing("")) {
             self.verify_as::<MissingTags>(key, stored)
         } else if key.starts_with(&keys::follow_lag("")) {
@@ -178,8 +178,8 @@ impl Registry {
             self.verify_as::<Vec<DocumentName>>(key, stored)
         } else if key.starts_with(&keys::all_held_secrets()) {
             self.verify_as::<Vec<AccountSecret>>(key, stored)
-        } else if key.starts_with(&keys::ended_record("")) {
-            self.verify_as::<EndedRecord>(key, stored)
+        } else if key.starts_with(&keys::revocation_record("")) {
+            self.verify_as::<RevocationRecord>(key, stored)
         } else if is(keys::measured()) || is(keys::listed()) || is(keys::requeued()) {
             self.verify_as::<Vec<u8>>(key, stored)
         } else {

@@ -12,8 +12,8 @@ use crate::document_kind::DocumentKind;
 use crate::names::DocumentName;
 use crate::provenance::Provenance;
 use crate::secrets::{
-    AccountOrigin, AccountSecret, ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretIndex,
-    UNKNOWN_ACCOUNT, has_tokens, objections,
+    AccountOrigin, AccountSecret, Fingerprint, HeldSecrets, REVOKED_MAX, RevocationRecord, RevocationRecords,
+    SecretIndex, UNKNOWN_ACCOUNT, has_tokens, objections,
 };
 
 /// How many rows one scan reads.
@@ -22,7 +22,7 @@ const PAGE: usize = 500;
 /// Records the secrets from the documents of earlier levels, unless their adoption is already complete. A command with
 /// `held` completes the adoption. Until then, no command changes an account, so all nodes that propose the adoption
 /// have read the same documents.
-pub(super) fn adopt(state: &mut State<'_>, ended: &EndedRecords, held: Option<&[HeldSecrets]>) -> Applied {
+pub(super) fn adopt(state: &mut State<'_>, ended: &RevocationRecords, held: Option<&[HeldSecrets]>) -> Applied {
     if state.exists(&keys::accounts_adopted())? {
         return Ok(Ok(Outcome::Done));
     }
@@ -55,23 +55,23 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
     // are not disabled, and operators only get a warning.
     let mut tolerated = BTreeSet::new();
     if is_mirrored {
-        tolerated = ended_among_held(state)?;
+        tolerated = revoked_among_held(state)?;
         tolerated.retain(|secret| !disabled.contains(secret));
     }
 
-    restore_key::end_key_with_account(state, change)?;
+    restore_key::revoke_key_with_account(state, change)?;
     replace_secrets(state, change, &disabled)?;
     merge(state, &change.ended)?;
-    end_held(state, &change.disabled)?;
+    revoke_held(state, &change.disabled)?;
     for account in &change.revoked {
         revoke(state, account, change.now_ms)?;
     }
 
     if is_mirrored || !disabled.is_empty() || !change.disabled.is_empty() {
-        let mut disabled_after = ended_among_held(state)?;
+        let mut disabled_after = revoked_among_held(state)?;
         disabled_after.retain(|secret| {
-            let has_ended_at_source = is_mirrored && !tolerated.contains(secret);
-            disabled.contains(secret) || change.disabled.contains(secret) || has_ended_at_source
+            let is_revoked_at_primary = is_mirrored && !tolerated.contains(secret);
+            disabled.contains(secret) || change.disabled.contains(secret) || is_revoked_at_primary
         });
         if disabled_after != disabled {
             state.put(keys::kind_revision(DocumentKind::Revocations), &state.index())?;
@@ -82,14 +82,14 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
 }
 
 /// The [named](AccountSecret::named) fingerprints of the secrets that have ended although an account still has them.
-fn ended_among_held(state: &State<'_>) -> Result<BTreeSet<Fingerprint>, StorageError> {
+fn revoked_among_held(state: &State<'_>) -> Result<BTreeSet<Fingerprint>, StorageError> {
     let prefix = keys::all_held_secrets();
     let mut found = BTreeSet::new();
     for row in state.scan_all(&prefix, PAGE) {
         let (key, _) = row?;
         let account: DocumentName = keys::text_after(&key, prefix.len())?;
         for secret in state.held_by(&account)? {
-            if state.has_ended_for(&account, secret)? {
+            if state.is_revoked_for(&account, secret)? {
                 found.insert(secret.named);
             }
         }
@@ -98,7 +98,7 @@ fn ended_among_held(state: &State<'_>) -> Result<BTreeSet<Fingerprint>, StorageE
 }
 
 /// Ends the secrets with these [named](AccountSecret::named) fingerprints, although their accounts keep them.
-fn end_held(state: &mut State<'_>, named: &[Fingerprint]) -> Result<(), StorageError> {
+fn revoke_held(state: &mut State<'_>, named: &[Fingerprint]) -> Result<(), StorageError> {
     for &fingerprint in named {
         for account in state.holders(fingerprint, 1)? {
             for secret in state.held_by(&account)? {
@@ -178,10 +178,10 @@ fn gain(
     for fingerprint in fingerprints {
         match change.terms.origin {
             AccountOrigin::Mirrored => {}
-            // Nobody has asked for the revival, so it must not add a mark that would revive the secret at other sites.
+            // Nobody has asked for the revival, so it must not add an entry that would revive the secret at other sites.
             AccountOrigin::Copied => forget(state, fingerprint)?,
             AccountOrigin::Applied | AccountOrigin::Restored => {
-                let was_revived = set_ended(state, account, fingerprint, false)?;
+                let was_revived = set_revoked(state, account, fingerprint, false)?;
                 if was_revived && !has_tokens(account) {
                     // Personal tokens are tied to the password's hash, and nobody has asked to revive them.
                     revoke(state, account.as_str(), change.now_ms)?;
@@ -194,26 +194,26 @@ fn gain(
 
 /// Ends a secret under both of its fingerprints.
 fn end(state: &mut State<'_>, account: &DocumentName, secret: AccountSecret) -> Result<(), StorageError> {
-    set_ended(state, account, secret.plain, true)?;
-    set_ended(state, account, secret.named, true)?;
+    set_revoked(state, account, secret.plain, true)?;
+    set_revoked(state, account, secret.named, true)?;
     Ok(())
 }
 
-/// Adds marks until a secret has ended or is valid, as `has_ended` demands. Returns whether any mark was added.
-fn set_ended(
+/// Adds entries until a secret has ended or is valid, as `has_ended` demands. Returns whether any entry was added.
+fn set_revoked(
     state: &mut State<'_>,
     account: &DocumentName,
     fingerprint: Fingerprint,
     has_ended: bool,
 ) -> Result<bool, StorageError> {
     let mut is_changed = false;
-    // Several marks are needed if an earlier mark was dropped while later marks are still recorded.
-    for _ in 0..ENDED_MAX {
+    // Several entries are needed if an earlier entry was dropped while later entries are still recorded.
+    for _ in 0..REVOKED_MAX {
         if state.has_ended(fingerprint)? == has_ended {
             break;
         }
-        let next_mark = fingerprint.mark(state.marks(fingerprint)?);
-        add(state, account.as_str(), &EndedRecord { revoked_ms: 0, fingerprints: vec![next_mark] })?;
+        let next_entry = fingerprint.entry(state.entry_count(fingerprint)?);
+        add(state, account.as_str(), &RevocationRecord { revoked_ms: 0, fingerprints: vec![next_entry] })?;
         is_changed = true;
     }
     Ok(is_changed)
@@ -238,14 +238,14 @@ fn hold(state: &mut State<'_>, account: &DocumentName, secrets: &[AccountSecret]
 
 /// Merges records into the stored records. A fingerprint of [`UNKNOWN_ACCOUNT`] is skipped if it is already recorded,
 /// or if an account has that secret.
-fn merge(state: &mut State<'_>, ended: &EndedRecords) -> Result<(), StorageError> {
+fn merge(state: &mut State<'_>, ended: &RevocationRecords) -> Result<(), StorageError> {
     for (account, record) in ended {
         if account != UNKNOWN_ACCOUNT {
             add(state, account, record)?;
         }
     }
 
-    let mut unknown = EndedRecord::default();
+    let mut unknown = RevocationRecord::default();
     if let Some(record) = ended.get(UNKNOWN_ACCOUNT) {
         for &fingerprint in &record.fingerprints {
             if !state.is_recorded(fingerprint)? && state.holders(fingerprint, 1)?.is_empty() {
@@ -256,38 +256,38 @@ fn merge(state: &mut State<'_>, ended: &EndedRecords) -> Result<(), StorageError
     add(state, UNKNOWN_ACCOUNT, &unknown)
 }
 
-/// Adds marks and a revocation to the record of an account. Beyond [`ENDED_MAX`] marks, the oldest are dropped.
-fn add(state: &mut State<'_>, account: &str, added: &EndedRecord) -> Result<(), StorageError> {
+/// Adds entries and a revocation to the record of an account. Beyond [`REVOKED_MAX`] entries, the oldest are dropped.
+fn add(state: &mut State<'_>, account: &str, added: &RevocationRecord) -> Result<(), StorageError> {
     let mut record = record_of(state, account)?;
     let mut is_changed = added.revoked_ms > record.revoked_ms;
     record.revoked_ms = record.revoked_ms.max(added.revoked_ms);
     for &fingerprint in &added.fingerprints {
-        let key = keys::ended_for(fingerprint, account);
+        let key = keys::revoked_for(fingerprint, account);
         if !state.exists(&key)? {
             state.put(key, &())?;
             record.fingerprints.push(fingerprint);
             is_changed = true;
         }
     }
-    let excess = record.fingerprints.len().saturating_sub(ENDED_MAX);
+    let excess = record.fingerprints.len().saturating_sub(REVOKED_MAX);
     for fingerprint in record.fingerprints.drain(..excess) {
-        state.delete(keys::ended_for(fingerprint, account));
+        state.delete(keys::revoked_for(fingerprint, account));
     }
     if is_changed { store(state, account, &record) } else { Ok(()) }
 }
 
-/// Removes the mark that has ended a secret from all records.
+/// Removes the entry that has ended a secret from all records.
 fn forget(state: &mut State<'_>, secret: Fingerprint) -> Result<(), StorageError> {
     if !state.has_ended(secret)? {
         return Ok(());
     }
-    let last_mark = secret.mark(state.marks(secret)? - 1);
-    let prefix = keys::ended_secret(last_mark);
+    let last_entry = secret.entry(state.entry_count(secret)? - 1);
+    let prefix = keys::revoked_secret(last_entry);
     let rows = state.scan_some(&prefix, None, PAGE)?;
     for (key, _) in &rows {
         let account: String = keys::text_after(key, prefix.len())?;
         let mut record = record_of(state, &account)?;
-        record.fingerprints.retain(|other| *other != last_mark);
+        record.fingerprints.retain(|other| *other != last_entry);
         store(state, &account, &record)?;
         state.delete(key.clone());
     }
@@ -307,28 +307,28 @@ fn revoke(state: &mut State<'_>, account: &str, now_ms: u64) -> Result<(), Stora
         last_ms = last_ms.max(issuer_record.revoked_ms);
     }
     if let Some(issuer) = account.strip_prefix("issuer/") {
-        let users = keys::ended_record(&format!("user/{issuer}/"));
+        let users = keys::revocation_record(&format!("user/{issuer}/"));
         let mut after = None;
         while let Some((key, _)) = state.first_after(&users, after.as_deref())? {
-            let user_record: EndedRecord = state.get(&key)?.unwrap_or_default();
+            let user_record: RevocationRecord = state.get(&key)?.unwrap_or_default();
             last_ms = last_ms.max(user_record.revoked_ms);
             after = Some(key);
         }
     }
 
     let revoked_ms = now_ms.max(last_ms.saturating_add(1));
-    add(state, account, &EndedRecord { revoked_ms, fingerprints: Vec::new() })
+    add(state, account, &RevocationRecord { revoked_ms, fingerprints: Vec::new() })
 }
 
-fn record_of(state: &State<'_>, account: &str) -> Result<EndedRecord, StorageError> {
-    Ok(state.get(&keys::ended_record(account))?.unwrap_or_default())
+fn record_of(state: &State<'_>, account: &str) -> Result<RevocationRecord, StorageError> {
+    Ok(state.get(&keys::revocation_record(account))?.unwrap_or_default())
 }
 
-fn store(state: &mut State<'_>, account: &str, record: &EndedRecord) -> Result<(), StorageError> {
+fn store(state: &mut State<'_>, account: &str, record: &RevocationRecord) -> Result<(), StorageError> {
     // Logins and other sites read the records again when this revision changes.
     state.put(keys::kind_revision(DocumentKind::Revocations), &state.index())?;
-    state.delete_long(keys::ended_record(account))?;
-    if *record == EndedRecord::default() { Ok(()) } else { state.put(keys::ended_record(account), record) }
+    state.delete_long(keys::revocation_record(account))?;
+    if *record == RevocationRecord::default() { Ok(()) } else { state.put(keys::revocation_record(account), record) }
 }
 
 impl SecretIndex for State<'_> {
@@ -342,7 +342,7 @@ impl SecretIndex for State<'_> {
         rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
-    fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {
-        self.has_rows(&keys::ended_secret(mark))
+    fn is_recorded(&self, entry: Fingerprint) -> Result<bool, StorageError> {
+        self.has_rows(&keys::revoked_secret(entry))
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn mount(
     Ok(Ok(Outcome::Mounted { size }))
 }
 
-/// Records a change for followers if a present manifest already names a new blob: they may have copied that manifest
+/// Records a change for replicas if a present manifest already names a new blob: they may have copied that manifest
 /// without the blob.
 fn note_if_late(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
     if state.rules().missing_content(repository) != MissingContent::All || state.level()? < level::SITES {

@@ -46,7 +46,7 @@ impl DocumentRoom {
             _ => false,
         };
         match name.kind() {
-            DocumentKind::Revocations if level >= level::ENDED_SECRETS => None,
+            DocumentKind::Revocations if level >= level::REVOKED_SECRETS => None,
             DocumentKind::Block if level >= level::BLOCK_ROOM => Some(Self::Blocks),
             _ if can_belong_to_team && level >= level::TEAMS => Some(Self::Delegable),
             _ => Some(Self::General),

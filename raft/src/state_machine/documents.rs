@@ -31,7 +31,7 @@ pub(super) fn change(
     space: Option<&SpaceRules>,
     blocked: &[(DocumentName, Vec<Digest>)],
 ) -> Applied {
-    if state.level()? >= level::ENDED_SECRETS && changes.iter().any(|change| affects_secrets(&change.name)) {
+    if state.level()? >= level::REVOKED_SECRETS && changes.iter().any(|change| affects_secrets(&change.name)) {
         return Ok(Err(Refusal::SecretsChanged));
     }
     write(state, changes, condition, rules, space, blocked)

@@ -1,4 +1,4 @@
-//! Applies the changes to manifests and tags that a follower has copied from its source.
+//! Applies the changes to manifests and tags that a replica has copied from its primary.
 //!
 //! A manifest is deleted in two steps: it is first marked as postponed, and then removed once nothing needs it. Both
 //! steps usually happen in the same log entry.
@@ -21,7 +21,7 @@ use crate::second_site::{CopiedChange, Mirrored};
 /// each round deletes what the indexes of the previous round have released.
 const DELETION_ROUNDS: usize = 3;
 
-/// Stores a manifest with the time that it has at the source, so that policies see the same age at both sites.
+/// Stores a manifest with the time that it has at the primary, so that policies see the same age at both sites.
 pub(super) fn store(state: &mut State<'_>, put: &ManifestPut, time_ms: u64, is_partial: bool) -> Applied {
     let result =
         if is_partial { manifests::restore_partial(state, put, false) } else { manifests::put(state, put, false) }?;
@@ -105,7 +105,7 @@ fn refusal(state: &State<'_>, repository: &RepositoryName, change: &Mirrored) ->
     }
 }
 
-/// Marks a manifest as deleted at the source, if it exists here.
+/// Marks a manifest as deleted at the primary, if it exists here.
 fn postpone(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
     if state.exists(&keys::manifest(repository, digest))? {
         state.put(keys::postponed(repository, digest), &state.index())?;
@@ -116,7 +116,7 @@ fn postpone(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest)
 /// Deletes a manifest that is marked as postponed, unless a tag, an index or a block needs it, or the log entry is
 /// full.
 ///
-/// Blobs that no other manifest names stop being served at once, because the source does not report when it deletes
+/// Blobs that no other manifest names stop being served at once, because the primary does not report when it deletes
 /// them.
 fn delete_postponed(state: &mut State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<(), StorageError> {
     if state.is_full()
@@ -164,7 +164,7 @@ pub(super) fn repeat_at_level_7(
     Ok(Ok(Outcome::Done))
 }
 
-/// Points a tag at a manifest and keeps the source's record of the push, or deletes the tag if `value` is `None`.
+/// Points a tag at a manifest and keeps the primary's record of the push, or deletes the tag if `value` is `None`.
 fn set_tag(
     state: &mut State<'_>,
     repository: &RepositoryName,
@@ -183,7 +183,7 @@ fn set_tag(
     });
     match (&current, &record) {
         (None, None) => Ok(()),
-        // The source has pushed the same image again, so only the record of the push changes.
+        // The primary has pushed the same image again, so only the record of the push changes.
         (Some(current), Some(record)) if current.digest == record.digest => {
             state.put(key, &TagRecord { revision: current.revision, ..record.clone() })?;
             redating::tag_dated_back(state, current.time_ms, record.time_ms)?;
@@ -196,7 +196,7 @@ fn set_tag(
     }
 }
 
-/// Deletes manifests whose deletion was postponed, unless the source has them again.
+/// Deletes manifests whose deletion was postponed, unless the primary has them again.
 pub(super) fn sweep(state: &mut State<'_>, manifests: &[(RepositoryName, Digest)]) -> Result<(), StorageError> {
     for (repository, digest) in manifests {
         if state.level()? >= level::SITES {

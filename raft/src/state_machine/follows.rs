@@ -11,14 +11,16 @@ use crate::document_kind::DocumentKind;
 use crate::level;
 use crate::names::DocumentName;
 use crate::records::DocumentVersion;
-use crate::second_site::{FollowLag, FollowRecord, FollowRole, FollowScope, Lead, SavedRole, SourcePosition, Standing};
+use crate::second_site::{
+    FollowLag, FollowRecord, FollowRole, FollowScope, Lead, PrimaryPosition, SavedRole, Standing,
+};
 use crate::second_site_records::FollowRecords;
 
 /// The maximum number of records. It is small because every push reads all of them.
 const FOLLOWS_MAX: usize = 64;
 
-/// The maximum number of the source's caches that a record lists. With more, the whole scope counts as a cache there.
-const SOURCE_CACHES_MAX: usize = 200;
+/// The maximum number of the primary's caches that a record lists. With more, the whole scope counts as a cache there.
+const PRIMARY_CACHES_MAX: usize = 200;
 
 /// Applies a command to the record of its document, unless the role has changed since the command was made.
 pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied {
@@ -216,7 +218,7 @@ fn apply_action(
             record.standing.known = *known;
             record.standing.left_out = None;
             record.standing.source_caches = FollowScope::default();
-            add_source_caches(record, caches);
+            add_primary_caches(record, caches);
             record.source = Some(*source);
             start_following(state, record, *start);
             settle_superseded(state, record, others);
@@ -226,7 +228,7 @@ fn apply_action(
             if record.role == FollowRole::Following {
                 record.standing.lead = record.lead().later(lead.clone());
                 record.standing.clusters.clone_from(clusters);
-                add_source_caches(record, caches);
+                add_primary_caches(record, caches);
             }
         }
         FollowAction::Note { lag, coming } | FollowAction::Progress { lag, coming, .. } => {
@@ -253,14 +255,14 @@ fn apply_action(
         FollowAction::Stop(question) if matches!(record.role, FollowRole::Joining(_)) => {
             record.role = FollowRole::Joining(Some(question.clone()));
         }
-        _ if record.role == FollowRole::Following => return apply_as_follower(state, record, others, action),
+        _ if record.role == FollowRole::Following => return apply_as_replica(state, record, others, action),
         _ => return outdated(&name),
     }
     Ok(Ok(Outcome::Done))
 }
 
 /// Applies the actions that are only valid while this site follows.
-fn apply_as_follower(
+fn apply_as_replica(
     state: &mut State<'_>,
     record: &mut FollowRecord,
     others: &mut [FollowRecord],
@@ -314,9 +316,9 @@ fn start_following(state: &State<'_>, record: &mut FollowRecord, start: FollowSt
     record.reached_ms = state.time_ms();
 }
 
-/// Records that changes of the source are being applied. Without a `position`, the tags then match no revision of the
+/// Records that changes of the primary are being applied. Without a `position`, the tags then match no revision of the
 /// source.
-fn advance(state: &State<'_>, record: &mut FollowRecord, position: Option<SourcePosition>) {
+fn advance(state: &State<'_>, record: &mut FollowRecord, position: Option<PrimaryPosition>) {
     record.advanced = state.index();
     record.is_exact = position.is_some();
     if position.is_some() {
@@ -365,7 +367,7 @@ fn take_over(
     declare_clusters(state, record)
 }
 
-/// Declares the Kubernetes clusters that reported to the source, so that retention waits for their reports. Otherwise
+/// Declares the Kubernetes clusters that reported to the primary, so that retention waits for their reports. Otherwise
 /// it would delete what runs there. Clusters whose documents are refused stay in the record.
 fn declare_clusters(state: &mut State<'_>, record: &mut FollowRecord) -> Result<(), StorageError> {
     for cluster in std::mem::take(&mut record.standing.clusters) {
@@ -405,24 +407,24 @@ fn settle_superseded(state: &State<'_>, following: &FollowRecord, others: &mut [
     }
 }
 
-/// Adds paths to those that have been caches at the source.
-fn add_source_caches(record: &mut FollowRecord, caches: &FollowScope) {
+/// Adds paths to those that have been caches at the primary.
+fn add_primary_caches(record: &mut FollowRecord, caches: &FollowScope) {
     let all = record.standing.source_caches.union(caches);
-    record.standing.source_caches = if all.0.len() > SOURCE_CACHES_MAX { record.scope.clone() } else { all };
+    record.standing.source_caches = if all.0.len() > PRIMARY_CACHES_MAX { record.scope.clone() } else { all };
 }
 
 /// Takes the role from a backup, unless this site already knows of a later one.
 fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) -> Result<(), StorageError> {
     let is_restoring = state.restore()?.is_running();
     // Two sites that were installed again have only got their roles from the order in which they started.
-    let follows_same_source =
+    let follows_same_primary =
         record.role == FollowRole::Following && record.source.is_some() && record.source == saved.source;
-    let is_by_chance = is_restoring && !follows_same_source && !matches!(record.role, FollowRole::Superseded { .. });
+    let is_by_chance = is_restoring && !follows_same_primary && !matches!(record.role, FollowRole::Superseded { .. });
     let is_undecided = is_by_chance || matches!(record.role, FollowRole::Joining(_));
     if !saved.lead.is_after(&record.lead()) && (!is_undecided || record.lead().is_after(&saved.lead)) {
         return Ok(());
     }
-    // The source may have been restored before this site, and has a new id then.
+    // The primary may have been restored before this site, and has a new id then.
     let keeps_source = is_restoring && record.has_copy() && saved.role == FollowRole::Following;
     if !keeps_source {
         record.source = saved.source;

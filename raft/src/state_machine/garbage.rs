@@ -43,7 +43,7 @@ pub(super) fn collect(state: &mut State<'_>, orphans: &[Digest], limit: u32) -> 
             }
             match candidate {
                 Candidate::Former(repository, digest) => collect_former(state, &repository, &digest, &mut collected)?,
-                // A follower on a slow connection may need longer than any push for the other blobs of the image.
+                // A replica on a slow connection may need longer than any push for the other blobs of the image.
                 Candidate::Link(repository, digest) if read_only::is_behind(state, &repository)? => {
                     let _touched = touch(state, &repository, &digest)?;
                 }

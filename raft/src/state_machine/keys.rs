@@ -369,28 +369,28 @@ pub(crate) fn era_ended() -> Vec<u8> {
     key(Keyspace::Meta, &[b"era-ended"])
 }
 
-/// The row with the last report of a follower of this site.
+/// The row with the last report of a replica of this site.
 pub(crate) fn follower(follower: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follower/", follower.as_bytes()])
 }
 
-/// The row with one bucket of the images that a follower has reported. The key cannot collide with a [`reported`] row,
+/// The row with one bucket of the images that a replica has reported. The key cannot collide with a [`reported`] row,
 /// because the name of a cluster has no slash.
-pub(crate) fn follower_images(follower: &str, bucket: u8) -> Vec<u8> {
+pub(crate) fn replica_images(follower: &str, bucket: u8) -> Vec<u8> {
     key(Keyspace::Reported, &[b"follower/", follower.as_bytes(), NAME_END, &[bucket]])
 }
 
-/// The mark of a follower whose report may lack images that run there.
-pub(crate) fn follower_unsure(follower: &str) -> Vec<u8> {
+/// The mark of a replica whose report may lack images that run there.
+pub(crate) fn replica_unsure(follower: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follower-unsure/", follower.as_bytes()])
 }
 
-/// The row with the revision at which all followers were last asked for a report.
-pub(crate) fn followers_asked() -> Vec<u8> {
+/// The row with the revision at which all replicas were last asked for a report.
+pub(crate) fn replicas_asked() -> Vec<u8> {
     key(Keyspace::Meta, &[b"followers-asked"])
 }
 
-/// The row with the revision at which a follower learned that its source has deleted a manifest.
+/// The row with the revision at which a replica learned that its source has deleted a manifest.
 pub(crate) fn postponed(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     digest_key(Keyspace::Postponed, repository, digest)
 }
@@ -451,18 +451,18 @@ pub(crate) fn secret_holder(fingerprint: Fingerprint, account: &DocumentName) ->
 }
 
 /// The row with the ended secrets and the last revocation of an account.
-pub(crate) fn ended_record(account: &str) -> Vec<u8> {
+pub(crate) fn revocation_record(account: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"ended/", account.as_bytes()])
 }
 
 /// The prefix of the accounts that have lost a secret.
-pub(crate) fn ended_secret(fingerprint: Fingerprint) -> Vec<u8> {
+pub(crate) fn revoked_secret(fingerprint: Fingerprint) -> Vec<u8> {
     key(Keyspace::Meta, &[b"secret-ended/", &fingerprint.0])
 }
 
-/// The row that exists if the [`ended_record`] of an account has a fingerprint.
-pub(crate) fn ended_for(fingerprint: Fingerprint, account: &str) -> Vec<u8> {
-    [ended_secret(fingerprint), account.as_bytes().to_vec()].concat()
+/// The row that exists if the [`revocation_record`] of an account has a fingerprint.
+pub(crate) fn revoked_for(fingerprint: Fingerprint, account: &str) -> Vec<u8> {
+    [revoked_secret(fingerprint), account.as_bytes().to_vec()].concat()
 }
 
 /// The row with the size of everything that repositories hold.

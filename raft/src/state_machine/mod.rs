@@ -15,7 +15,6 @@ mod document_room;
 mod documents;
 pub(crate) mod eras;
 mod followed_images;
-mod followers;
 mod follows;
 mod garbage;
 mod history;
@@ -35,6 +34,7 @@ pub(crate) mod quotas;
 mod read_only;
 mod reader;
 pub(crate) mod redating;
+mod replicas;
 mod repositories;
 mod requests;
 mod restore_key;
@@ -98,7 +98,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::Follow(command) => follows::change(state, command),
         Command::Restore(action) => restoring::change(state, action),
         Command::ImportTags(imported) => tags::import_all(state, imported),
-        Command::ChangeFollowers(action) => followers::change(state, action),
+        Command::ChangeFollowers(action) => replicas::change(state, action),
         Command::Found { cluster_id } => {
             if !state.exists(&keys::cluster_id())? {
                 state.put(keys::cluster_id(), cluster_id)?;

@@ -85,7 +85,7 @@ pub(super) fn dormant_bytes(
     sizes::total_bytes(state, &dormant)
 }
 
-/// The refusal if a quota does not let a repository grow. A restore and a follower's copies are exempt, because their
+/// The refusal if a quota does not let a repository grow. A restore and a replica's copies are exempt, because their
 /// source has already applied its quotas.
 pub(super) fn refusal(
     state: &State<'_>,

@@ -25,7 +25,7 @@ pub(super) fn is_copy(state: &State<'_>, repository: &RepositoryName) -> Result<
 
 /// Whether images may be on their way to a repository, so that its unused blobs must not be collected.
 ///
-/// This only applies to records of level 7. From level 8 on, the follower touches the blobs that it still needs.
+/// This only applies to records of level 7. From level 8 on, the replica touches the blobs that it still needs.
 pub(super) fn is_behind(state: &State<'_>, repository: &RepositoryName) -> Result<bool, StorageError> {
     let follows_repository =
         |record: &FollowRecord| record.role == FollowRole::Following && record.scope.covers(repository.as_str());

@@ -23,7 +23,7 @@ use crate::records::{
 };
 use crate::restore::RestoreRecord;
 use crate::rules::LaterPatterns;
-use crate::second_site::{FollowLag, FollowerRecord};
+use crate::second_site::{FollowLag, ReplicaRecord};
 use crate::second_site_records::FollowRecords;
 
 /// How many rows one entry reads.
@@ -46,7 +46,7 @@ pub(crate) struct Redating {
 #[derive(Debug, Clone, Copy)]
 enum DatedTable {
     Reports,
-    Followers,
+    Replicas,
     FollowLags,
     Deletions,
     EarlierDeletions,
@@ -67,7 +67,7 @@ enum DatedTable {
 /// table to another, so the table that gets them comes later.
 const TABLES: [DatedTable; 16] = [
     DatedTable::Reports,
-    DatedTable::Followers,
+    DatedTable::Replicas,
     DatedTable::FollowLags,
     DatedTable::Deletions,
     DatedTable::EarlierDeletions,
@@ -89,7 +89,7 @@ impl DatedTable {
         let all_of = |space: Keyspace| vec![space.prefix()];
         match self {
             Self::Reports => keys::report_heads(),
-            Self::Followers => keys::follower(""),
+            Self::Replicas => keys::follower(""),
             Self::FollowLags => keys::follow_lag(""),
             Self::Deletions => keys::all_deleted(),
             Self::EarlierDeletions => keys::all_earlier_deletions(),
@@ -152,7 +152,7 @@ pub(super) fn change(state: &mut State<'_>, action: &ClockAction) -> Applied {
     }
 }
 
-/// Notices that the source of a follower has been reset: it has dated a tag back from the future. The manifests that
+/// Notices that the source of a replica has been reset: it has dated a tag back from the future. The manifests that
 /// were copied from there have such dates as well, so the rows here are corrected, too.
 pub(super) fn tag_dated_back(state: &mut State<'_>, before_ms: u64, after_ms: u64) -> Result<(), StorageError> {
     let future_ms = state.time_ms().saturating_add(AHEAD_MAX_MS);
@@ -230,7 +230,7 @@ fn correct(state: &mut State<'_>, redating: &Redating, table: DatedTable, key: &
     let limit = |time_ms: &mut u64| *time_ms = now_ms.min(*time_ms);
     match table {
         DatedTable::Reports => edit(state, key, |head: &mut ReportHead| limit(&mut head.time_ms)),
-        DatedTable::Followers => edit(state, key, |record: &mut FollowerRecord| limit(&mut record.time_ms)),
+        DatedTable::Replicas => edit(state, key, |record: &mut ReplicaRecord| limit(&mut record.time_ms)),
         DatedTable::FollowLags => edit(state, key, |lag: &mut FollowLag| {
             limit(&mut lag.contact_ms);
             limit(&mut lag.waiting_since_ms);
@@ -280,7 +280,7 @@ fn correct_tag(state: &mut State<'_>, redating: &Redating, key: &[u8]) -> Result
     }
     record.time_ms = redating.pushed_ms(state, &repository, record.time_ms)?;
     state.replace(key.to_vec(), &record)?;
-    // Followers have copied the time of the push. They copy it again when a tag is renewed.
+    // Replicas have copied the time of the push. They copy it again when a tag is renewed.
     history::tag_renewed(state, &repository, &tag, record.digest)
 }
 

@@ -86,7 +86,7 @@ fn forget_deletions(state: &mut State<'_>, repository: &RepositoryName) -> Resul
     Ok(())
 }
 
-/// Records that a follower has repeated a part of the deletion of a repository, so that the repository is hidden and
+/// Records that a replica has repeated a part of the deletion of a repository, so that the repository is hidden and
 /// can be restored as at the source. `at_source` is the number of the deletion there.
 pub(super) fn copy_deletion(
     state: &mut State<'_>,

@@ -10,7 +10,7 @@ use crate::secrets::SecretIndex as _;
 
 /// Ends the login of the import if a change takes a secret from the account that started it, or revokes that account. Call
 /// this before the secrets are replaced.
-pub(super) fn end_key_with_account(state: &mut State<'_>, change: &AccountsChange) -> Result<(), StorageError> {
+pub(super) fn revoke_key_with_account(state: &mut State<'_>, change: &AccountsChange) -> Result<(), StorageError> {
     let record = state.restore()?;
     // The backup may replace the account.
     let is_by_import = record.stage == RestoreStage::Documents && state.actor() == record.by;

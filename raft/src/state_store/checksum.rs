@@ -20,7 +20,7 @@ const PAGE_ROWS: usize = 1000;
 
 /// This bit is set in the index that is stored with the checksum. Release 0.7 stores a sum of different hashes in the
 /// same row, and computes its own sum again if the index is not the one that it expects.
-const INDEX_MARK: u64 = 1 << 63;
+const INDEX_FLAG: u64 = 1 << 63;
 
 /// From this level on, only releases that store these checksums can have written the state.
 const ALWAYS_STORED_LEVEL: u32 = 3;
@@ -75,7 +75,7 @@ impl Checksum {
     fn stored(store: &StateRows, index: u64) -> Result<Option<Self>, StorageError> {
         let Some(row) = store.get(&keys::checksum())? else { return Ok(None) };
         let (marked_index, sum): (u64, u64) = wire::decode(Kind::Row, &row)?;
-        if marked_index == index | INDEX_MARK {
+        if marked_index == index | INDEX_FLAG {
             return Ok(Some(Self(sum)));
         }
         if stored_level(|key| store.get(key))? >= ALWAYS_STORED_LEVEL {
@@ -100,7 +100,7 @@ impl Checksum {
 
     /// The key and the value of the row that stores this checksum.
     pub(super) fn row(self, index: u64) -> Result<(Vec<u8>, Vec<u8>), StorageError> {
-        Ok((keys::checksum(), wire::encode(Kind::Row, &(index | INDEX_MARK, self.0))?))
+        Ok((keys::checksum(), wire::encode(Kind::Row, &(index | INDEX_FLAG, self.0))?))
     }
 
     /// Adds this checksum to the list that other nodes compare theirs with.

@@ -19,7 +19,7 @@ impl RevisionEffects {
     pub(super) fn of(registry: &Registry, revision: u64) -> Result<Self, StorageError> {
         let effects = Vec::from_iter(registry.changes_at(revision)?.into_iter().map(of_image));
         let mut found = Self { effects, is_complete: registry.changes_floor()? < revision };
-        // Only a follower changes images and documents at once.
+        // Only a replica changes images and documents at once.
         if found.effects.is_empty() {
             for kind in DocumentKind::KNOWN {
                 if registry.kind_revision(kind)? >= revision {

@@ -52,7 +52,7 @@ pub(in crate::api) async fn blocked_tags(
     Ok(HttpResponse::Ok().json(found.await?))
 }
 
-/// The tags that have named the images of a block, and no longer do. A follower may not have seen them move. Does blocking I/O.
+/// The tags that have named the images of a block, and no longer do. A replica may not have seen them move. Does blocking I/O.
 pub(in crate::api) fn tags_that_have_left(registry: &Registry, block: &Block) -> Result<Vec<FormerTag>, StorageError> {
     let mut found = Vec::new();
     for former in PlaceSearch::new(registry.clone(), None).tags(&block.digests)?.into_iter().take(TAGS_MAX) {

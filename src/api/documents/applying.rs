@@ -7,7 +7,7 @@ use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
 use flotilla_raft::command::{DocumentBatch, RestoreAction};
 use flotilla_raft::second_site::{FollowRole, FollowScope};
-use flotilla_raft::secrets::{AccountOrigin, EndedRecords, SecretIndex as _, SecretTerms};
+use flotilla_raft::secrets::{AccountOrigin, RevocationRecords, SecretIndex as _, SecretTerms};
 use flotilla_raft::{Command, DocumentCondition, DocumentKind, DocumentName, Refusal, Registry, WholeState as _};
 use flotilla_storage::StorageError;
 use tokio::sync::Mutex;
@@ -217,7 +217,7 @@ pub(super) async fn put_on_terms(
 /// Ends the secrets that a request has taken from copies. Returns what the client is told about these.
 pub(super) async fn end_copies(node: &Node, copies: CopyChanges) -> Result<Vec<ChangedDocument>, HttpError> {
     if !copies.ended.is_empty() {
-        let command = account_changes::addition(&node.consensus, EndedRecords::new(), copies.ended).await;
+        let command = account_changes::addition(&node.consensus, RevocationRecords::new(), copies.ended).await;
         change(node, command.map_err(unavailable)?).await?;
     }
     Ok(copies.results)

@@ -38,7 +38,7 @@ use crate::http::revision::{self, answer, at_revision};
 use crate::node::Node;
 use crate::registry::oci::past;
 use crate::registry::oci::restore::Restore;
-use crate::registry::other_clusters::followers::FollowerStatus;
+use crate::registry::other_clusters::replicas::FollowerStatus;
 use crate::values::text;
 use crate::values::timestamp::rfc3339;
 pub(crate) use applying::Terms;
@@ -53,7 +53,7 @@ pub(super) const ROLLBACK_MAX: u64 = 4096;
 const FLOTILLA_PRUNE_CHECK: &str = "flotilla-prune-check";
 
 /// How long a change of a block waits for the sites that follow this one.
-const FOLLOWERS_WITHIN: Duration = Duration::from_secs(4);
+const REPLICAS_WITHIN: Duration = Duration::from_secs(4);
 
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut impl Routes) {
@@ -105,12 +105,12 @@ pub(crate) struct DocumentChanges {
     pub(crate) unconfirmed: Vec<String>,
     /// If a block is among them: the sites that follow this one, and have not confirmed the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) unconfirmed_followers: Vec<FollowerStatus>,
+    pub(crate) unconfirmed_replicas: Vec<FollowerStatus>,
 }
 
 impl DocumentChanges {
     fn of(changes: Vec<ChangedDocument>) -> Self {
-        Self { changes, unconfirmed: Vec::new(), unconfirmed_followers: Vec::new() }
+        Self { changes, unconfirmed: Vec::new(), unconfirmed_replicas: Vec::new() }
     }
 
     /// The newest revision among the changes.
@@ -544,8 +544,8 @@ async fn concluded(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedD
         response.unconfirmed = node.consensus.wait_applied_everywhere(response.revision()).await;
         // A block that was skipped, or only planned, has no revision of its own.
         let made = last_block.min(node.consensus.registry().kind_revision(DocumentKind::Block).unwrap_or(last_block));
-        response.unconfirmed_followers =
-            node.maintenance.followers().await_blocks(made, FOLLOWERS_WITHIN).await.unwrap_or_default();
+        response.unconfirmed_replicas =
+            node.maintenance.followers().await_blocks(made, REPLICAS_WITHIN).await.unwrap_or_default();
     }
     response
 }

@@ -4,7 +4,7 @@ use flotilla_raft::secrets::affects_secrets;
 
 use super::{ChangedDocument, DocumentResult};
 use crate::node::Node;
-use crate::registry::other_clusters::followers::FollowerStatus;
+use crate::registry::other_clusters::replicas::FollowerStatus;
 
 /// Adds the warnings to the last change that may have ended a secret. They are not in the field `unconfirmed`, because that
 /// makes `flotilla apply` fail.
@@ -24,15 +24,15 @@ pub(super) async fn warn_of_secrets(node: &Node, changes: &mut [ChangedDocument]
             .push(format!("these nodes may accept revoked passwords and tokens until they have caught up: {nodes}"));
     }
     match node.maintenance.followers().statuses().await {
-        Ok(followers) => change.warnings.extend(followers.iter().filter_map(follower_warning)),
+        Ok(followers) => change.warnings.extend(followers.iter().filter_map(replica_warning)),
         Err(_) => change
             .warnings
             .push("cannot tell whether other sites have this change: see `flotilla follow status`".into()),
     }
 }
 
-/// The warning about a follower that is silent. The others learn of a change within seconds.
-pub(crate) fn follower_warning(follower: &FollowerStatus) -> Option<String> {
+/// The warning about a replica that is silent. The others learn of a change within seconds.
+pub(crate) fn replica_warning(follower: &FollowerStatus) -> Option<String> {
     if !follower.silent {
         return None;
     }

@@ -7,7 +7,7 @@ use super::{current, tell_unconfirmed};
 use crate::access::Login;
 use crate::api::account::{AccountChanged, OwnRevocation, Profile, Revocation};
 use crate::api::audit::AuditRecords;
-use crate::api::documents::unconfirmed::follower_warning;
+use crate::api::documents::unconfirmed::replica_warning;
 use crate::api::follows::FollowList;
 use crate::cli::options::NoQuestion;
 use crate::cli::options::Query;
@@ -42,9 +42,9 @@ impl Revoke {
         let (profile, _) = query.node.get::<Profile>("/api/v1/account").await?;
         match name {
             Some(name) if !profile.name.eq_ignore_ascii_case(&as_user(&name).to_string()) => {
-                end_those_of(&query, &name, &profile.name).await
+                revoke_user_tokens(&query, &name, &profile.name).await
             }
-            _ => end_own(&query, &profile).await,
+            _ => revoke_own(&query, &profile).await,
         }
     }
 }
@@ -54,7 +54,7 @@ fn as_user(name: &str) -> Actor<'_> {
     Actor::User(Actor::parse(name).user().unwrap_or(name))
 }
 
-async fn end_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
+async fn revoke_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
     let node = &query.node;
     let user = Actor::parse(&profile.name).user();
     let name = user.unwrap_or(&profile.name);
@@ -75,7 +75,7 @@ async fn end_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
 }
 
 /// Revokes a user as an administrator. `client` is the full name of the account in use, if that is known.
-async fn end_those_of(query: &Query, name: &str, client: &str) -> anyhow::Result<()> {
+async fn revoke_user_tokens(query: &Query, name: &str, client: &str) -> anyhow::Result<()> {
     let node = &query.node;
     let revocation = Revocation { user: name.to_owned() };
     let response = node.send(Method::POST, "/api/v1/revocations", |request| request.json(&revocation)).await;
@@ -100,7 +100,7 @@ async fn end_those_of(query: &Query, name: &str, client: &str) -> anyhow::Result
         }
     }
     tell_unconfirmed(&changed.unconfirmed, "them");
-    match follower_warnings(node).await {
+    match replica_warnings(node).await {
         Ok(warnings) => warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}"))),
         Err(error) => complain(format_args!(
             "warning: cannot tell whether other sites have this change; see `flotilla follow status`: {error:#}"
@@ -109,9 +109,9 @@ async fn end_those_of(query: &Query, name: &str, client: &str) -> anyhow::Result
     Ok(())
 }
 
-async fn follower_warnings(node: &Node) -> anyhow::Result<Vec<String>> {
+async fn replica_warnings(node: &Node) -> anyhow::Result<Vec<String>> {
     let (list, _): (FollowList, _) = node.get("/api/v1/follows").await?;
-    Ok(list.followers.iter().filter_map(follower_warning).collect())
+    Ok(list.followers.iter().filter_map(replica_warning).collect())
 }
 
 /// Names the right command if a revocation was refused for an account that is a robot.

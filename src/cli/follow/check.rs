@@ -253,7 +253,7 @@ async fn follows_of(node: &Node) -> anyhow::Result<Vec<Follow>> {
     Ok(texts.iter().filter_map(|(_, text)| Follow::parse(text).ok()).collect())
 }
 
-/// Everything that a follower does not copy. Comments and the spelling of a document do not count.
+/// Everything that a replica does not copy. Comments and the spelling of a document do not count.
 async fn setup(node: &Node, follow: &Follow) -> anyhow::Result<Setup> {
     let is_compared = |name: &DocumentName| match name.sharing() {
         Sharing::Local => name.kind() != DocumentKind::Follow,

@@ -7,7 +7,7 @@ use flotilla_raft::names::SCANS;
 
 use crate::api::follows::FollowList;
 use crate::registry::image::ShortDigest;
-use crate::registry::other_clusters::followers::FollowerStatus;
+use crate::registry::other_clusters::replicas::FollowerStatus;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
 use crate::terminal::output::{counted, table, time};
 use crate::values::timestamp::duration;

@@ -164,7 +164,7 @@ impl<'a> ScannerCall<'a> {
 fn add_changes(list: &mut JobList<'_>, view: &View, after: Place) -> Result<VisibleChanges, StorageError> {
     let read = view.changes(after, CHANGES_MAX)?;
     for (_, change) in &read.changes {
-        // What a restore or a new follower brings is not new, and comes with its scans.
+        // What a restore or a new replica brings is not new, and comes with its scans.
         if change.what == Changed::ManifestPut
             && change.notes.provenance != Provenance::FirstComparison
             && let Some(digest) = change.digest

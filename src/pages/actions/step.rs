@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
-use flotilla_raft::second_site::{HistoryMark, SourcePosition};
+use flotilla_raft::second_site::{HistoryMark, PrimaryPosition};
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
@@ -113,7 +113,7 @@ impl<'a> ActionStep<'a> {
         if self.seen > self.node.consensus.applied_index() {
             return Ok(false);
         }
-        let mark = HistoryMark { position: SourcePosition { revision: self.seen, changed_ms }, era };
+        let mark = HistoryMark { position: PrimaryPosition { revision: self.seen, changed_ms }, era };
         Ok(View::of(self.request)?.has_history(mark)?)
     }
 

@@ -11,7 +11,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::ui::{self, Icon, Tone};
-use crate::registry::other_clusters::followers::FollowerStatus;
+use crate::registry::other_clusters::replicas::FollowerStatus;
 use crate::registry::view::View;
 use crate::second_site::{FollowState, FollowStatus};
 
@@ -30,8 +30,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let now_ms = node.consensus.now_ms();
     let follow_of = |name: &str| follows.iter().map(|(_, follow)| &*follow.content).find(|follow| follow.name == name);
     let head = html! { th { "Site" } th { "State" } th { "Repositories" } th { "Lag" } th { "Last contact" } };
-    let source_rows = html! { @for source in &sources { (source_row(source, follow_of(&source.name), now_ms)) } };
-    let follower_rows = html! { @for follower in &followers { (follower_row(follower, now_ms)) } };
+    let source_rows = html! { @for source in &sources { (primary_row(source, follow_of(&source.name), now_ms)) } };
+    let replica_rows = html! { @for follower in &followers { (replica_row(follower, now_ms)) } };
     let content = html! {
         @if sources.is_empty() && followers.is_empty() { (nothing()) }
         @if !sources.is_empty() {
@@ -40,7 +40,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         }
         @if !followers.is_empty() {
             h2 { "Sites that follow this one" }
-            (ui::flowing_table("Sites that follow this one", &head, &follower_rows))
+            (ui::flowing_table("Sites that follow this one", &head, &replica_rows))
         }
     };
     Ok(Topic::Sites.show(&client, freshness, &content))
@@ -56,7 +56,7 @@ fn nothing() -> Markup {
     ui::empty(Icon::Copy, "This site follows no other, and none follows it", &advice)
 }
 
-fn source_row(status: &FollowStatus, follow: Option<&Follow>, now_ms: u64) -> Markup {
+fn primary_row(status: &FollowStatus, follow: Option<&Follow>, now_ms: u64) -> Markup {
     let host = follow.and_then(|follow| follow.urls.first()?.host_str());
     html! { tr {
         td.name {
@@ -64,7 +64,7 @@ fn source_row(status: &FollowStatus, follow: Option<&Follow>, now_ms: u64) -> Ma
             @if let Some(host) = host { small { (host) } }
         }
         td.wrap {
-            (source_state(status))
+            (primary_state(status))
             @if let Some(error) = &status.error { small { bdi { (sentence(error)) } } }
             @if let Some(switch) = &status.switch { small { (sentence(&switch.to_string())) } }
             @if let Some(revision) = status.revision { small { "It has arrived at revision " (revision) "." } }
@@ -80,7 +80,7 @@ fn source_row(status: &FollowStatus, follow: Option<&Follow>, now_ms: u64) -> Ma
     } }
 }
 
-fn source_state(status: &FollowStatus) -> Markup {
+fn primary_state(status: &FollowStatus) -> Markup {
     let (tone, words) = match status.state {
         FollowState::Stopped => (Tone::Bad, "Stopped"),
         FollowState::HandingOver => (Tone::Info, "Handing over"),
@@ -94,7 +94,7 @@ fn source_state(status: &FollowStatus) -> Markup {
     ui::badge(tone, None, words)
 }
 
-fn follower_row(follower: &FollowerStatus, now_ms: u64) -> Markup {
+fn replica_row(follower: &FollowerStatus, now_ms: u64) -> Markup {
     let (tone, state) = if follower.silent {
         (Tone::Warning, "Silent")
     } else if follower.revision.is_none() {

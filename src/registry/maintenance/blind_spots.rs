@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::Maintenance;
 use crate::process::blocking::blocking;
-use crate::registry::other_clusters::followers::{FollowerDoubt, FollowerState};
+use crate::registry::other_clusters::replicas::{ReplicaDoubt, ReplicaState};
 use crate::values::timestamp::whole_days;
 
 /// For how long an image must not have been pulled or pushed to be unused, in milliseconds.
@@ -57,11 +57,11 @@ impl BlindSpot {
         }
     }
 
-    fn of_follower(follower: &FollowerState) -> Option<Self> {
+    fn of_replica(follower: &ReplicaState) -> Option<Self> {
         let (what, remedy) = match follower.doubt? {
-            FollowerDoubt::Silent => ("is silent", "start it, or take the permission follow from its account"),
-            FollowerDoubt::Unreported => ("has not reported lately", "try again, or read its log"),
-            FollowerDoubt::Unsure => (
+            ReplicaDoubt::Silent => ("is silent", "start it, or take the permission follow from its account"),
+            ReplicaDoubt::Unreported => ("has not reported lately", "try again, or read its log"),
+            ReplicaDoubt::Unsure => (
                 "has not finished its report, does not know what runs there, or has a release that does not say",
                 "try again, or run `flotilla status` there",
             ),
@@ -82,19 +82,19 @@ impl BlindSpot {
 
 impl Maintenance {
     /// Whether images in `scope` may run although the last search has not found them. The site `besides` does not count
-    /// as a follower.
+    /// as a replica.
     pub(crate) async fn may_miss_running(&self, scope: &FollowScope, besides: Uuid) -> Result<bool, StorageError> {
         let mut followers = self.followers().states().await?;
         followers.retain(|follower| follower.cluster != besides && follower.scope.overlaps(scope));
         Ok(!self.blind_spots_of_others(&followers).await?.is_empty())
     }
 
-    /// What Kubernetes and these followers have not said. Call it after a search for the images in use.
+    /// What Kubernetes and these replicas have not said. Call it after a search for the images in use.
     pub(super) async fn blind_spots_of_others(
         &self,
-        followers: &[FollowerState],
+        followers: &[ReplicaState],
     ) -> Result<Vec<BlindSpot>, StorageError> {
-        let mut spots = Vec::from_iter(followers.iter().filter_map(BlindSpot::of_follower));
+        let mut spots = Vec::from_iter(followers.iter().filter_map(BlindSpot::of_replica));
         let clusters = self.reporters().current().await?;
         for silence in clusters.iter().filter_map(|cluster| cluster.silence()) {
             let detail = format!("{silence}: see `flotilla reporter list`");

@@ -89,7 +89,7 @@ impl UseEvidence {
                 return Ok(ImageUse::Runs);
             }
             last_pull_ms = last_pull_ms.max(registry.pull_counts(repository, &part)?.last_ms());
-            // A follower may not have counted for 30 days, but every follower reports its last pulls for retention.
+            // A replica may not have counted for 30 days, but every replica reports its last pulls for retention.
             if is_followed {
                 last_pull_ms = last_pull_ms.max(registry.pulled_ms(repository, &part)?);
             }

@@ -17,7 +17,7 @@ use crate::process::blocking::blocking;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::registry::image::ImageGraph;
 use crate::registry::other_clusters::Reporter;
-use crate::registry::other_clusters::followers::UsedAtFollower;
+use crate::registry::other_clusters::replicas::UsedAtReplica;
 
 /// How often to check whether any rule deletes images. Only then do the permissions in Kubernetes matter.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -31,8 +31,8 @@ pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the leader's own retention runs wait for the reports of other clusters.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// How long to wait for the reports of followers. A late follower does not pause retention.
-const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long to wait for the reports of replicas. A late replica does not pause retention.
+const REPLICAS_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// What to do if a node may not list all pods and workloads.
 const WITHOUT_LISTS: &str = "Grant `list` on them in all namespaces (docs/running-images.md), or name a reporter of this \
@@ -102,11 +102,11 @@ impl InUse {
         Ok(())
     }
 
-    fn add_followers(&mut self, images: Vec<UsedAtFollower>) {
+    fn add_replicas(&mut self, images: Vec<UsedAtReplica>) {
         for image in images {
             match image {
-                UsedAtFollower::Tag(repository, tag) => self.tags.insert((repository, tag)),
-                UsedAtFollower::Digest(repository, digest) => self.digests.insert((repository, digest)),
+                UsedAtReplica::Tag(repository, tag) => self.tags.insert((repository, tag)),
+                UsedAtReplica::Digest(repository, digest) => self.digests.insert((repository, digest)),
             };
         }
     }
@@ -227,15 +227,15 @@ impl Maintenance {
         self.own.kubernetes.is_some()
     }
 
-    /// Asks all other clusters and all followers for a report, and waits until [`Maintenance::in_use`] has them.
+    /// Asks all other clusters and all replicas for a report, and waits until [`Maintenance::in_use`] has them.
     /// Returns `false` if there are none.
     ///
     /// # Errors
     /// Fails if a cluster is silent or has not reported in time. Nothing may be deleted then.
     pub(super) async fn renew_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
         let has_clusters = self.renew_cluster_reports(max_wait).await?;
-        let has_followers = self.followers().renew_reports(max_wait.min(FOLLOWERS_TIMEOUT)).await;
-        if !has_followers.map_err(CollectError::Pulls)? {
+        let has_replicas = self.followers().renew_reports(max_wait.min(REPLICAS_TIMEOUT)).await;
+        if !has_replicas.map_err(CollectError::Pulls)? {
             return Ok(has_clusters);
         }
         self.consensus.read_barrier().await.map_err(|_| ProposeError::NoQuorum)?;
@@ -243,7 +243,7 @@ impl Maintenance {
     }
 
     /// Asks all other clusters for a report, and waits for the reports. Returns `false` if there are no other clusters.
-    /// Unlike [`Maintenance::renew_reports`], this does not ask the followers, because two sites that follow each other
+    /// Unlike [`Maintenance::renew_reports`], this does not ask the replicas, because two sites that follow each other
     /// would keep asking each other.
     pub(crate) async fn renew_cluster_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
         if self.reporters().all().await?.is_empty() {
@@ -270,7 +270,7 @@ impl Maintenance {
         self.in_use_by(Age::New, None).await
     }
 
-    /// The images that are in use now, without the images that `site` has reported as a follower of this site.
+    /// The images that are in use now, without the images that `site` has reported as a replica of this site.
     pub(crate) async fn in_use_except(&self, site: Uuid) -> Result<InUse, CollectError> {
         self.in_use_by(Age::New, Some(site)).await
     }
@@ -280,7 +280,7 @@ impl Maintenance {
         self.in_use_by(Age::Recent, None).await
     }
 
-    /// The images that were in use a few seconds ago, without the images that `site` has reported as a follower of this
+    /// The images that were in use a few seconds ago, without the images that `site` has reported as a replica of this
     /// site.
     pub(crate) async fn recently_in_use_besides(&self, site: Option<Uuid>) -> Result<InUse, CollectError> {
         self.in_use_by(Age::Recent, site).await
@@ -293,8 +293,8 @@ impl Maintenance {
         let own = self.own_workloads(age).await?;
         let others = self.reporters().all().await?;
         let followers = self.followers().clone();
-        let at_followers = blocking(move || followers.images(besides)).await??;
-        if own.is_none() && others.is_empty() && at_followers.is_empty() {
+        let at_replicas = blocking(move || followers.images(besides)).await??;
+        if own.is_none() && others.is_empty() && at_replicas.is_empty() {
             return Ok(InUse { signatures, ..InUse::default() });
         }
         let documents = self.documents().clone();
@@ -306,7 +306,7 @@ impl Maintenance {
             let own = own.map(|own| InUse::of(&own.images.references, &rules));
             let mut in_use = InUse { signatures, listed_ms, ..own.unwrap_or_default() };
             others.iter().try_for_each(|cluster| in_use.add_report(&registry, cluster, &rules))?;
-            in_use.add_followers(at_followers);
+            in_use.add_replicas(at_replicas);
             Ok::<_, CollectError>(in_use.with_signing(&registry)?)
         });
         in_use.await?

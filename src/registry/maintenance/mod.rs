@@ -37,7 +37,7 @@ use crate::kubernetes::{Installation, Kubernetes};
 use crate::process::config::{Auth, Config};
 use crate::registry::other_clusters::Reporters;
 use crate::registry::other_clusters::contacts::Contacts;
-use crate::registry::other_clusters::followers::Followers;
+use crate::registry::other_clusters::replicas::Replicas;
 pub(crate) use byte_rate::Rate;
 use confirmation::Questions;
 pub(crate) use in_use::InUse;
@@ -80,7 +80,7 @@ struct Own {
     /// Knows which images run in other clusters.
     reporters: Reporters,
     /// Knows which images are in use at the sites that follow this one.
-    followers: Followers,
+    followers: Replicas,
     contacts: Contacts,
     permissions: Mutex<ListPermissions>,
     /// The Helm release that this node belongs to, if any.
@@ -108,7 +108,7 @@ impl Maintenance {
             pulls: Pulls::default(),
             storage_size: Mutex::default(),
             reporters: Reporters::new(consensus.clone(), blobs.peers().clone(), documents.clone()),
-            followers: Followers::new(consensus.clone(), documents.clone(), contacts.clone(), config.auth == Auth::Off),
+            followers: Replicas::new(consensus.clone(), documents.clone(), contacts.clone(), config.auth == Auth::Off),
             contacts,
             documents,
             kubernetes,
@@ -133,7 +133,7 @@ impl Maintenance {
     }
 
     /// The sites that follow this one.
-    pub(crate) fn followers(&self) -> &Followers {
+    pub(crate) fn followers(&self) -> &Replicas {
         &self.own.followers
     }
 

@@ -55,7 +55,7 @@ pub(super) fn requester(request: &HttpRequest) -> Result<Requester, HttpError> {
     Ok(Requester { account: client(request)?.name().clone(), address: connection(request)?.address })
 }
 
-/// Whether a follower or the command line has sent a request. A cache that fetches for a client names the media types
+/// Whether a replica or the command line has sent a request. A cache that fetches for a client names the media types
 /// that it accepts.
 fn is_from_flotilla(request: &HttpRequest) -> bool {
     let is_ours = request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"flotilla/"));

@@ -7,29 +7,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_raft::second_site::FollowerIdentity;
+use flotilla_raft::second_site::ReplicaIdentity;
 use flotilla_raft::{Consensus, DocumentName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::peers::client::PeerClient;
 
-/// After this long without a contact, a site counts as silent. A follower asks every five seconds.
+/// After this long without a contact, a site counts as silent. A replica asks every five seconds.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(20);
 
-/// The most followers that a site knows.
-pub(crate) const FOLLOWERS_MAX: usize = 1000;
+/// The most replicas that a site knows.
+pub(crate) const REPLICAS_MAX: usize = 1000;
 
 /// How long a node waits for the contacts of the other nodes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long a contact is remembered. Followers that have reported are listed for longer.
+/// How long a contact is remembered. Replicas that have reported are listed for longer.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The last answer of the site that a `follow` document names.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct SourceContact {
+pub(crate) struct PrimaryContact {
     /// The revision at which the document got the role that it had when the source was asked.
     pub(crate) role_since: u64,
     /// A revision of the source that the tags here equal, and that was not worth a log entry.
@@ -44,17 +44,17 @@ pub(crate) struct SourceContact {
     pub(crate) is_account_circle: bool,
 }
 
-/// The last request of a follower.
+/// The last request of a replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct FollowerContact {
-    pub(crate) follower: FollowerIdentity,
-    /// The revision of this site that the follower's tags equal.
+pub(crate) struct ReplicaContact {
+    pub(crate) follower: ReplicaIdentity,
+    /// The revision of this site that the replica's tags equal.
     pub(crate) revision: Option<u64>,
-    /// How far the follower is behind, according to the follower.
+    /// How far the replica is behind, according to the replica.
     pub(crate) lag_seconds: u64,
-    /// The revision up to which the follower has the blocks.
+    /// The revision up to which the replica has the blocks.
     pub(crate) blocks_revision: u64,
-    /// The revision of the last request for a report that the follower has answered.
+    /// The revision of the last request for a report that the replica has answered.
     pub(crate) reported: u64,
     /// Always false. Nodes of the previous release require the field.
     #[serde(default)]
@@ -71,8 +71,8 @@ pub(crate) struct Aged<T> {
 /// All contacts that a node knows, as it sends them to the others.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct KnownContacts {
-    sources: BTreeMap<DocumentName, Aged<SourceContact>>,
-    followers: BTreeMap<String, Aged<FollowerContact>>,
+    sources: BTreeMap<DocumentName, Aged<PrimaryContact>>,
+    followers: BTreeMap<String, Aged<ReplicaContact>>,
 }
 
 /// A contact in the memory of this node.
@@ -98,7 +98,7 @@ impl<K: Ord + Clone, T: Clone> Newest<K, T> {
             return;
         }
         self.0.insert(key, StoredContact { heard, stored_at: Instant::now() });
-        if self.0.len() > FOLLOWERS_MAX {
+        if self.0.len() > REPLICAS_MAX {
             let oldest = self.0.iter().max_by_key(|(_, stored)| stored.age());
             if let Some(key) = oldest.map(|(key, _)| key.clone()) {
                 self.0.remove(&key);
@@ -122,8 +122,8 @@ impl<K: Ord + Clone, T: Clone> Newest<K, T> {
 pub(crate) struct Contacts {
     consensus: Consensus,
     peers: PeerClient,
-    sources: Arc<Mutex<Newest<DocumentName, SourceContact>>>,
-    followers: Arc<Mutex<Newest<String, FollowerContact>>>,
+    sources: Arc<Mutex<Newest<DocumentName, PrimaryContact>>>,
+    followers: Arc<Mutex<Newest<String, ReplicaContact>>>,
 }
 
 impl Contacts {
@@ -135,27 +135,27 @@ impl Contacts {
     }
 
     /// Notes that the other site of a document has just answered.
-    pub(crate) fn hear_source(&self, document: DocumentName, contact: SourceContact) {
+    pub(crate) fn hear_primary(&self, document: DocumentName, contact: PrimaryContact) {
         self.sources.lock().add(document, Aged { contact, age: Duration::ZERO });
     }
 
-    /// Notes that a follower has just asked.
-    pub(crate) fn hear_follower(&self, key: String, contact: FollowerContact) {
+    /// Notes that a replica has just asked.
+    pub(crate) fn hear_replica(&self, key: String, contact: ReplicaContact) {
         self.followers.lock().add(key, Aged { contact, age: Duration::ZERO });
     }
 
     /// The last answer of the site that a `follow` document names.
-    pub(crate) fn source(&self, document: &DocumentName) -> Option<Aged<SourceContact>> {
+    pub(crate) fn source(&self, document: &DocumentName) -> Option<Aged<PrimaryContact>> {
         self.sources.lock().get(document)
     }
 
-    /// The last request of the follower with this key.
-    pub(crate) fn follower(&self, key: &String) -> Option<Aged<FollowerContact>> {
+    /// The last request of the replica with this key.
+    pub(crate) fn follower(&self, key: &String) -> Option<Aged<ReplicaContact>> {
         self.followers.lock().get(key)
     }
 
-    /// The last request of each follower, by its key.
-    pub(crate) fn followers(&self) -> BTreeMap<String, Aged<FollowerContact>> {
+    /// The last request of each replica, by its key.
+    pub(crate) fn followers(&self) -> BTreeMap<String, Aged<ReplicaContact>> {
         self.followers.lock().all()
     }
 
@@ -198,9 +198,9 @@ mod tests {
             newest.add(0, heard);
         }
         assert_eq!(newest.get(&0).unwrap().contact, "new");
-        for key in 1..=FOLLOWERS_MAX {
+        for key in 1..=REPLICAS_MAX {
             newest.add(key, aged("other", 0));
         }
-        assert!(newest.get(&0).is_none() && newest.all().len() == FOLLOWERS_MAX);
+        assert!(newest.get(&0).is_none() && newest.all().len() == REPLICAS_MAX);
     }
 }

@@ -7,10 +7,10 @@
 
 mod conflicts;
 pub(crate) mod contacts;
-pub(crate) mod follower_counts;
-pub(crate) mod followers;
 pub(crate) mod protocol;
 mod receive;
+pub(crate) mod replica_counts;
+pub(crate) mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -27,8 +27,8 @@ impl Reporters {
             return Ok(reporter);
         }
         let document = format!("apply the document {{kind: cluster, name: {}}}", name.name());
-        let is_follower = self.consensus.registry().follows()?.iter().any(|record| record.role.copies());
-        let message = if is_follower {
+        let is_replica = self.consensus.registry().follows()?.iter().any(|record| record.role.copies());
+        let message = if is_replica {
             format!(
                 "this registry expects no such cluster, and follows another site: point --url at the site that leads. If the \
                  cluster pulls from this site, {document} here"
@@ -42,7 +42,7 @@ impl Reporters {
     }
 
     /// What a reporter should know if this site follows another one.
-    fn warning_of_follower(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
+    fn warning_of_replica(&self, name: &DocumentName) -> Result<Option<String>, StorageError> {
         let records = self.consensus.registry().follows()?;
         let Some(record) = records.iter().find(|record| record.role.copies()) else { return Ok(None) };
         let is_expected_there = record.standing.clusters.iter().any(|cluster| cluster == name.name());
@@ -115,7 +115,7 @@ impl Reporters {
         let compared =
             blocking(move || Ok::<_, StorageError>(differences(registry.reported_images(&cluster)?, entries)));
         let (mut added, mut removed) = compared.await??;
-        let warning = self.warning_of_follower(name)?;
+        let warning = self.warning_of_replica(name)?;
         let receipt = ReportReceipt { added: added.len(), removed: removed.len(), warning };
         let mut base = head.revision;
         let mut has_new_facts = head.facts.as_ref() != Some(&facts);

@@ -60,7 +60,7 @@ impl Incident {
     }
 
     /// Whether a change that may have been copied from another site is part of the incident. A copied change counts for
-    /// the follower at the time when it arrived, and for the original account at the time when it was first made.
+    /// the replica at the time when it arrived, and for the original account at the time when it was first made.
     pub(super) fn includes_copy(&self, revision: u64, time_ms: u64, actor: &str, provenance: Provenance) -> bool {
         let time_ms = match self.actor.as_deref() {
             None => time_ms,

@@ -26,7 +26,7 @@ pub(crate) enum Purpose {
     Pull,
     /// The handler copies the content to another repository or into a new manifest. Nobody gets a blocked manifest.
     Copy,
-    /// The handler sends the content outside of a pull. Auditors and followers get a blocked manifest.
+    /// The handler sends the content outside of a pull. Auditors and replicas get a blocked manifest.
     Download,
     /// The handler describes or checks the content. Auditors get a blocked manifest. The audit log only notes blocked
     /// manifests, because open pages refresh themselves and would fill it.

@@ -14,7 +14,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use flotilla_raft::pull_counts::PullCounts;
 use flotilla_raft::rules::Quota;
-use flotilla_raft::second_site::{FollowScope, HistoryMark, SourcePosition};
+use flotilla_raft::second_site::{FollowScope, HistoryMark, PrimaryPosition};
 use flotilla_raft::{
     Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, UpstreamVisibility,
     WholeState as _,
@@ -132,7 +132,7 @@ impl View {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this needs the permission audit"))
     }
 
-    /// The state, for a follower that only reads the repositories in `scope`. The follower gets all of them or nothing,
+    /// The state, for a replica that only reads the repositories in `scope`. The replica gets all of them or nothing,
     /// because it would take missing repositories for deleted ones.
     ///
     /// # Errors
@@ -148,7 +148,7 @@ impl View {
         Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
     }
 
-    /// Opens a repository for a follower; `None` if `scope` does not cover the repository.
+    /// Opens a repository for a replica; `None` if `scope` does not cover the repository.
     ///
     /// # Errors
     /// 403 unless the client may follow everything in `scope`.
@@ -315,7 +315,7 @@ impl View {
 
     /// A mark by which [`Self::has_history`] recognizes a revision that this node has just applied.
     pub(crate) fn history_mark(&self, revision: u64) -> Result<HistoryMark, StorageError> {
-        let position = SourcePosition { revision, changed_ms: self.registry.last_change_ms()? };
+        let position = PrimaryPosition { revision, changed_ms: self.registry.last_change_ms()? };
         Ok(HistoryMark { position, era: self.registry.era_at(revision)? })
     }
 

@@ -35,7 +35,7 @@ pub(crate) struct Repository {
     client: Arc<Client>,
     pub(super) notes: ContentNotes,
     pub(super) blocked_blobs: BlockedBlobs,
-    /// Whether the client reads it as a follower.
+    /// Whether the client reads it as a replica.
     pub(super) is_followed: bool,
 }
 

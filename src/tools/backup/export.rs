@@ -190,7 +190,7 @@ impl Export {
         roles: &SiteRoles,
     ) -> anyhow::Result<Option<Descriptor>> {
         let mut texts = documents::texts(&self.node, None, Some(revision)).await?;
-        let ended = super::ended::fetch(&self.node).await.context("cannot read the revocations")?;
+        let ended = super::revoked::fetch(&self.node).await.context("cannot read the revocations")?;
         let mut annotations = BTreeMap::new();
         if !ended.is_empty() {
             annotations.insert(ENDED.to_owned(), serde_json::to_string(&ended)?);

@@ -5,7 +5,6 @@
 
 mod cache_notes;
 mod catalog;
-mod ended;
 mod export;
 mod holdings;
 mod import;
@@ -17,6 +16,7 @@ mod listing;
 mod missing;
 mod other_registry;
 mod prune;
+mod revoked;
 mod roles;
 mod store;
 mod verify;

@@ -7,8 +7,8 @@ use super::scenario::command;
 use crate::answer::Refusal;
 use crate::command::{AccountsChange, Command, DocumentChange};
 use crate::secrets::{
-    AccountOrigin, AccountSecret, ENDED_MAX, EndedRecord, EndedRecords, Fingerprint, HeldSecrets, SecretTerms,
-    UNKNOWN_ACCOUNT,
+    AccountOrigin, AccountSecret, Fingerprint, HeldSecrets, REVOKED_MAX, RevocationRecord, RevocationRecords,
+    SecretTerms, UNKNOWN_ACCOUNT,
 };
 use crate::state_machine::{DOCUMENTS_MAX, keys};
 
@@ -35,7 +35,7 @@ pub(super) fn accounts(words: &str) -> AccountsChange {
 fn adopted() -> Memory {
     let mut memory = Memory::default();
     memory.one(command("level 8"));
-    memory.one(Command::AdoptAccounts { ended: EndedRecords::new(), held: Some(Vec::new()) });
+    memory.one(Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(Vec::new()) });
     memory
 }
 
@@ -55,8 +55,8 @@ fn play(memory: &mut Memory, terms: SecretTerms, steps: &[&str]) {
     }
 }
 
-fn record(memory: &Memory, account: &str) -> EndedRecord {
-    memory.row(&keys::ended_record(account)).unwrap_or_default()
+fn record(memory: &Memory, account: &str) -> RevocationRecord {
+    memory.row(&keys::revocation_record(account)).unwrap_or_default()
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_valid_token_moves_to_a_robot_that_declared_it_at_an_earlier_level() {
     let mut memory = adopted();
     play(&mut memory, SecretTerms::default(), &["robot/a=x"]);
     let fingerprints = vec![secret("robot/b", 'x').named, secret("robot/b", 'y').named];
-    let ended = [(UNKNOWN_ACCOUNT.to_owned(), EndedRecord { revoked_ms: 0, fingerprints })];
+    let ended = [(UNKNOWN_ACCOUNT.to_owned(), RevocationRecord { revoked_ms: 0, fingerprints })];
     assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
     play(&mut memory, SecretTerms::default(), &["!robot/b=y", "!robot/b=x", "robot/a= robot/b=x"]);
 }
@@ -98,7 +98,7 @@ fn users_share_a_hash_and_lose_it_one_by_one() {
 fn a_backup_brings_what_its_accounts_shared_but_nothing_that_has_ended() {
     let mut memory = adopted();
     let lost = secret("user/a", 'p');
-    let ended = [("user/a".to_owned(), EndedRecord { revoked_ms: 0, fingerprints: vec![lost.plain, lost.named] })];
+    let ended = [("user/a".to_owned(), RevocationRecord { revoked_ms: 0, fingerprints: vec![lost.plain, lost.named] })];
     assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
     let terms = SecretTerms { origin: AccountOrigin::Restored, revives: false };
     play(&mut memory, terms, &["robot/a=x robot/b=x user/b=p", "!user/a=p", "!robot/c=x"]);
@@ -130,7 +130,7 @@ fn accounts_of_earlier_levels_are_adopted_once_and_before_any_change() {
         memory.one(command(line)).result.expect(line);
     }
     play(&mut memory, SecretTerms::default(), &["!robot/a=y"]);
-    let adopt = Command::AdoptAccounts { ended: EndedRecords::new(), held: Some(accounts("robot/a=x").held) };
+    let adopt = Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(accounts("robot/a=x").held) };
     memory.one(adopt.clone());
     play(&mut memory, SecretTerms::default(), &["robot/a=y"]);
     memory.one(adopt);
@@ -160,13 +160,13 @@ fn a_revocation_needs_no_room_and_is_later_than_all_before_whatever_the_date() {
 fn an_account_only_displaces_its_own_fingerprints() {
     let mut memory = adopted();
     play(&mut memory, SecretTerms::default(), &["robot/a=x robot/b=y robot/c=v", "robot/a= robot/b="]);
-    let many = Vec::from_iter((0..ENDED_MAX).map(|number| fingerprint(&format!("many {number}"))));
+    let many = Vec::from_iter((0..REVOKED_MAX).map(|number| fingerprint(&format!("many {number}"))));
     let valid = secret("robot/c", 'v').named;
     let ended = [("robot/b", many), (UNKNOWN_ACCOUNT, vec![valid])]
-        .map(|(account, fingerprints)| (account.to_owned(), EndedRecord { revoked_ms: 0, fingerprints }));
+        .map(|(account, fingerprints)| (account.to_owned(), RevocationRecord { revoked_ms: 0, fingerprints }));
     assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
     let kept = memory.rows.keys().filter(|key| key.starts_with(b"msecret-ended/") && key.ends_with(b"robot/b"));
-    assert_eq!(kept.count(), ENDED_MAX);
-    assert_eq!(record(&memory, UNKNOWN_ACCOUNT), EndedRecord::default());
+    assert_eq!(kept.count(), REVOKED_MAX);
+    assert_eq!(record(&memory, UNKNOWN_ACCOUNT), RevocationRecord::default());
     play(&mut memory, SecretTerms::default(), &["!robot/a=x", "robot/b=y"]);
 }

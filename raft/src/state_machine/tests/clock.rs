@@ -8,7 +8,7 @@ use crate::answer::{Collected, Outcome};
 use crate::clock::{ClockAction, ClockGap, ClockHistory, GAP_MIN_MS, GAP_PAUSE_MS};
 use crate::command::{Command, FollowAction, FollowCommand};
 use crate::records::{TagPush, TagRecord};
-use crate::second_site::{FollowScope, Mirrored, SourcePosition};
+use crate::second_site::{FollowScope, Mirrored, PrimaryPosition};
 use crate::state_machine::journal::CHANGES;
 use crate::state_machine::keys;
 
@@ -225,13 +225,13 @@ fn a_gap_that_a_reset_has_overtaken_is_not_recorded() {
 }
 
 /// A site that follows another one, with one manifest.
-struct Follower {
+struct Replica {
     memory: Memory,
     since: u64,
     advanced: u64,
 }
 
-impl Follower {
+impl Replica {
     fn new() -> Self {
         let mut memory = started();
         play(&mut memory, "put app one - -; document follow/a - text");
@@ -252,14 +252,14 @@ impl Follower {
     fn copy(&mut self, tag: &str, time_ms: u64, revision: u64) {
         let push = TagPush { time_ms, revision, actor: String::new() };
         let changes = vec![("app".parse().unwrap(), Mirrored::Tag(tag.parse().unwrap(), Some((digest("one"), push))))];
-        let position = Some(SourcePosition::default());
+        let position = Some(PrimaryPosition::default());
         self.advanced = self.act(FollowAction::Advance { base: self.advanced, changes, postpones: false, position });
     }
 }
 
 #[test]
 fn copies_from_the_future_stay_older_than_the_pushes_after_a_take_over() {
-    let mut follower = Follower::new();
+    let mut follower = Replica::new();
     follower.copy("second", FUTURE + 5, 9001);
     follower.copy("first", FUTURE, 9000);
     follower.act(FollowAction::Lead);
@@ -271,7 +271,7 @@ fn copies_from_the_future_stay_older_than_the_pushes_after_a_take_over() {
 
 #[test]
 fn a_follower_corrects_its_rows_when_its_source_dates_a_tag_back() {
-    let mut follower = Follower::new();
+    let mut follower = Replica::new();
     follower.copy("v1", FUTURE, 9000);
     follower.copy("v1", FUTURE + MINUTE, 9000);
     assert!(!follower.memory.rows.contains_key(&keys::redating()));

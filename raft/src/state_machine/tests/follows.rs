@@ -5,7 +5,7 @@ use super::scenario::command;
 use crate::answer::Refusal;
 use crate::command::Command;
 use crate::command::{FirstRole, FollowAction, FollowCommand, FollowStart};
-use crate::second_site::{FollowRecord, FollowRole, FollowScope, Lead, Mirrored, SavedRole, SourcePosition};
+use crate::second_site::{FollowRecord, FollowRole, FollowScope, Lead, Mirrored, PrimaryPosition, SavedRole};
 use crate::second_site_records::FollowRecords;
 use crate::state_machine::keys;
 
@@ -30,7 +30,7 @@ fn following() -> (Memory, u64) {
 
 fn deletion(base: u64, tag: &str) -> FollowAction {
     let changes = vec![("app".parse().unwrap(), Mirrored::Tag(tag.parse().unwrap(), None))];
-    FollowAction::Advance { base, changes, postpones: false, position: Some(SourcePosition::default()) }
+    FollowAction::Advance { base, changes, postpones: false, position: Some(PrimaryPosition::default()) }
 }
 
 #[test]

@@ -9,13 +9,13 @@ use crate::command::{
 };
 use crate::rules::{Retained, Rules, SpaceRules};
 use crate::second_site::FollowScope;
-use crate::secrets::EndedRecords;
+use crate::secrets::RevocationRecords;
 use crate::state_machine::{DELEGABLE_MAX, DOCUMENTS_MAX, OWNED_MAX, Reader as _, keys, load_rules};
 
 fn upgraded() -> Memory {
     let mut memory = Memory::default();
     memory.one(command("level 9"));
-    memory.one(Command::AdoptAccounts { ended: EndedRecords::new(), held: Some(Vec::new()) });
+    memory.one(Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(Vec::new()) });
     memory
 }
 

@@ -46,7 +46,7 @@ fn holds(memory: &Memory, name: &str) -> bool {
 fn samples() -> Vec<Command> {
     let mut samples: Vec<Command> = wire_tests::commands().into_iter().map(|(_, command)| command).collect();
     samples.extend(wire_tests::account_commands());
-    samples.extend(wire_tests::follower_commands());
+    samples.extend(wire_tests::replica_commands());
     samples.extend(wire_tests::declared_commands());
     samples.extend(wire_tests::clock_commands());
     samples.extend(wire_tests::owner_commands());

@@ -9,7 +9,7 @@ use crate::clock::ClockAction;
 use crate::command::Command;
 use crate::names::RepositoryName;
 use crate::pull_counts::{DAY_MS, DailyPulls, ManifestRequests, PullCounts, PullReport, RequestedManifest};
-use crate::second_site::FollowersAction;
+use crate::second_site::ReplicasAction;
 use crate::state_machine::keys;
 
 const START_MS: u64 = 100 * DAY_MS;
@@ -190,15 +190,15 @@ fn a_reset_of_the_clock_moves_pulls_to_the_present() {
 
 #[test]
 fn a_follower_is_unsure_until_it_says_otherwise_or_is_forgotten() {
-    let unsure = |is_unsure| FollowersAction::SetUnsure { key: "b".into(), is_unsure };
+    let unsure = |is_unsure| ReplicasAction::SetUnsure { key: "b".into(), is_unsure };
     let mut memory = started();
     for (action, expected) in [
         (unsure(true), true),
         (unsure(false), false),
         (unsure(true), true),
-        (FollowersAction::Forget("b".into()), false),
+        (ReplicasAction::Forget("b".into()), false),
     ] {
         memory.one(Command::ChangeFollowers(Box::new(action))).result.expect("never refused");
-        assert_eq!(memory.rows.contains_key(&keys::follower_unsure("b")), expected);
+        assert_eq!(memory.rows.contains_key(&keys::replica_unsure("b")), expected);
     }
 }

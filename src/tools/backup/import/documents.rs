@@ -25,7 +25,7 @@ use crate::documents::{Document, join, parse_stored};
 use crate::terminal::output::{complain, counted, say};
 use crate::tools::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, time_ms};
 use crate::tools::backup::store::Archive;
-use crate::tools::backup::{ended, roles};
+use crate::tools::backup::{revoked, roles};
 
 /// The order in which documents are applied if they are too many for one change.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -178,12 +178,12 @@ impl Import {
         }
         let mut outdated = Vec::new();
         if let Some(entry) = &documents.all {
-            let records = ended::read(entry, &documents.others)?;
+            let records = revoked::read(entry, &documents.others)?;
             if !self.revive_secrets && documents.damage.is_none() {
-                let found = ended::outdated_accounts(&self.node, &records, &documents.others).await;
+                let found = revoked::outdated_accounts(&self.node, &records, &documents.others).await;
                 outdated = found.context("cannot read the accounts")?;
             }
-            ended::restore(&self.node, records).await.context("cannot restore the revocations")?;
+            revoked::restore(&self.node, records).await.context("cannot restore the revocations")?;
         }
         for Document { name, text, .. } in &documents.blocks {
             self.apply_block(source, &documents, text).await.with_context(|| format!("cannot apply {name}"))?;
@@ -203,7 +203,7 @@ impl Import {
         }
         // Last, because this user may be among them.
         for (account, revision) in outdated {
-            ended::delete_outdated(&self.node, &account, revision).await;
+            revoked::delete_outdated(&self.node, &account, revision).await;
         }
         say("Applied users, access rules, policies and settings.");
         Ok(true)

@@ -303,7 +303,7 @@ impl Import {
 
         let (copies, pending): (Vec<_>, Vec<_>) = pending(&self.node).await?.into_iter().partition(|it| it.is_copy);
         let copies = Vec::from_iter(copies.into_iter().map(|repository| repository.name));
-        if is_left_to_follower(&source, registry, &repositories, &copies) {
+        if is_left_to_replica(&source, registry, &repositories, &copies) {
             self.report_each(run, &copies, RestoreStep::Complete).await?;
         }
         let pending = BTreeSet::from_iter(pending.into_iter().map(|repository| repository.name));
@@ -392,7 +392,7 @@ impl Import {
 
 /// Says which repositories are `copies` of another site. If that site has none of the backup, it cannot be the successor
 /// of the one that made it, and they count as missing.
-fn is_left_to_follower(
+fn is_left_to_replica(
     source: &ImportSource,
     registry: &Present,
     all: &ByRepository,

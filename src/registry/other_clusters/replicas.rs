@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_raft::pull_counts::{DAY_MS, DailyPulls, PullReport};
-use flotilla_raft::second_site::{FollowScope, FollowerIdentity, FollowerRecord, FollowersAction};
+use flotilla_raft::second_site::{FollowScope, ReplicaIdentity, ReplicaRecord, ReplicasAction};
 use flotilla_raft::{Actor, Command, Consensus, Pulled, Registry, ReportedImage, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest, StorageError};
@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::follower_counts::{COUNTS_MAX, FollowerCount, new_totals};
 use super::protocol::{ENTRIES_MAX, at_most};
+use super::replica_counts::{COUNTS_MAX, FollowerCount, new_totals};
 use super::{LOOK_EVERY, differences};
 use crate::documents::access::{ADMINS, Permission, subjects};
 use crate::documents::in_force::InForce;
 use crate::http::error::{HttpError, blocking_http};
 use crate::process::blocking::blocking;
-use crate::registry::other_clusters::contacts::{Aged, Contacts, FOLLOWERS_MAX, FollowerContact, SILENT_AFTER};
+use crate::registry::other_clusters::contacts::{Aged, Contacts, REPLICAS_MAX, ReplicaContact, SILENT_AFTER};
 use crate::values::timestamp::rfc3339;
 
 /// How long a report counts, in milliseconds.
@@ -32,13 +32,13 @@ const RENEWED_EVERY_MS: u64 = DAY_MS;
 /// A reported pull is only recorded if the last recorded pull is this much older, in milliseconds.
 const PULL_ACCURACY_MS: u64 = 60 * 60 * 1000;
 
-/// The most followers with one account, so that one account cannot leave the others without room.
-const OF_ONE_ACCOUNT_MAX: usize = FOLLOWERS_MAX / 4;
+/// The most replicas with one account, so that one account cannot leave the others without room.
+const OF_ONE_ACCOUNT_MAX: usize = REPLICAS_MAX / 4;
 
 /// The most images, or pulls, in one log entry.
 const ONE_ENTRY: usize = 200;
 
-/// What is in use at a follower.
+/// What is in use at a replica.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowerReport {
@@ -57,7 +57,7 @@ pub(crate) struct FollowerReport {
     pub(crate) is_unsure: bool,
 }
 
-/// The last pull of a manifest at a follower.
+/// The last pull of a manifest at a replica.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowerPull {
@@ -94,25 +94,25 @@ pub(crate) struct FollowerStatus {
 }
 
 impl FollowerStatus {
-    /// The follower's cluster and account, for people.
+    /// The replica's cluster and account, for people.
     pub(crate) fn name(&self) -> String {
         if self.account.is_empty() { self.cluster.clone() } else { format!("{} ({})", self.cluster, self.account) }
     }
 }
 
-/// A follower, and whether this site knows what is in use there.
-pub(crate) struct FollowerState {
+/// A replica, and whether this site knows what is in use there.
+pub(crate) struct ReplicaState {
     /// See [`FollowerStatus::name`].
     pub(crate) name: String,
     pub(crate) cluster: Uuid,
     pub(crate) scope: FollowScope,
     /// `None` if its report is complete and up to date.
-    pub(crate) doubt: Option<FollowerDoubt>,
+    pub(crate) doubt: Option<ReplicaDoubt>,
 }
 
-/// Why it is not known what is in use at a follower.
+/// Why it is not known what is in use at a replica.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum FollowerDoubt {
+pub(crate) enum ReplicaDoubt {
     Silent,
     /// It asks for changes, but its reports do not arrive.
     Unreported,
@@ -120,13 +120,13 @@ pub(crate) enum FollowerDoubt {
     Unsure,
 }
 
-/// An image that a follower uses.
-pub(crate) enum UsedAtFollower {
+/// An image that a replica uses.
+pub(crate) enum UsedAtReplica {
     Tag(RepositoryName, Tag),
     Digest(RepositoryName, Digest),
 }
 
-impl UsedAtFollower {
+impl UsedAtReplica {
     fn parse(name: &str) -> Option<Self> {
         if let Some((repository, digest)) = name.split_once('@') {
             return Some(Self::Digest(repository.parse().ok()?, digest.parse().ok()?));
@@ -141,17 +141,17 @@ impl UsedAtFollower {
     }
 }
 
-/// A follower that has asked lately, or has a report that still counts.
-struct KnownFollower {
-    follower: FollowerIdentity,
-    contact: Option<Aged<FollowerContact>>,
-    /// When the follower's report was last written, in milliseconds since the Unix epoch.
+/// A replica that has asked lately, or has a report that still counts.
+struct KnownReplica {
+    follower: ReplicaIdentity,
+    contact: Option<Aged<ReplicaContact>>,
+    /// When the replica's report was last written, in milliseconds since the Unix epoch.
     reported_ms: u64,
 }
 
-impl KnownFollower {
-    /// The follower's last request; `None` if the follower is silent.
-    fn active(&self) -> Option<&FollowerContact> {
+impl KnownReplica {
+    /// The replica's last request; `None` if the replica is silent.
+    fn active(&self) -> Option<&ReplicaContact> {
         self.contact.as_ref().filter(|heard| heard.age < SILENT_AFTER).map(|heard| &heard.contact)
     }
 
@@ -177,9 +177,9 @@ impl KnownFollower {
     }
 }
 
-/// The followers of this site, on one node. Cheap to clone.
+/// The replicas of this site, on one node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Followers {
+pub(crate) struct Replicas {
     consensus: Consensus,
     documents: InForce,
     contacts: Contacts,
@@ -187,20 +187,20 @@ pub(crate) struct Followers {
     is_open: bool,
 }
 
-impl Followers {
-    /// Creates the node's view of the followers. `is_open` says that clients need not log in.
+impl Replicas {
+    /// Creates the node's view of the replicas. `is_open` says that clients need not log in.
     pub(crate) fn new(consensus: Consensus, documents: InForce, contacts: Contacts, is_open: bool) -> Self {
         Self { consensus, documents, contacts, is_open }
     }
 
-    /// The key of a follower. It includes the account, so that no other account can replace its report.
-    pub(crate) fn key(follower: &FollowerIdentity) -> String {
+    /// The key of a replica. It includes the account, so that no other account can replace its report.
+    pub(crate) fn key(follower: &ReplicaIdentity) -> String {
         let text = format!("{} {} {}", follower.account, follower.cluster, follower.scope.0.join(","));
         format!("{:.32}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex())
     }
 
-    /// The images that are in use at all followers, except at the site `besides`. Does blocking I/O.
-    pub(crate) fn images(&self, besides: Option<Uuid>) -> Result<Vec<UsedAtFollower>, StorageError> {
+    /// The images that are in use at all replicas, except at the site `besides`. Does blocking I/O.
+    pub(crate) fn images(&self, besides: Option<Uuid>) -> Result<Vec<UsedAtReplica>, StorageError> {
         let registry = self.consensus.registry();
         let mut found = Vec::new();
         for (key, record) in registry.followers()? {
@@ -208,8 +208,8 @@ impl Followers {
                 continue;
             }
             let may_follow = self.permission_of(&record.follower)?;
-            let images = registry.follower_images(&key)?;
-            let images = images.iter().filter_map(|entry| UsedAtFollower::parse(&entry.image));
+            let images = registry.replica_images(&key)?;
+            let images = images.iter().filter_map(|entry| UsedAtReplica::parse(&entry.image));
             found.extend(images.filter(|image| may_follow(Some(image.repository()))));
         }
         if Bug::IgnoreFollowerReports.is_planted() {
@@ -219,16 +219,16 @@ impl Followers {
     }
 
     /// Whether a report is recent enough, and its account may still follow anything. Does blocking I/O.
-    fn counts(&self, record: &FollowerRecord) -> Result<bool, StorageError> {
+    fn counts(&self, record: &ReplicaRecord) -> Result<bool, StorageError> {
         let is_recent = self.consensus.timeline()?.running_since_ms(record.time_ms) < COUNTS_FOR_MS;
         Ok(is_recent && self.permission_of(&record.follower)?(None))
     }
 
-    /// Returns a function that says whether the account of a follower may currently follow a repository or, given
+    /// Returns a function that says whether the account of a replica may currently follow a repository or, given
     /// `None`, any repository at all. Does blocking I/O.
     fn permission_of(
         &self,
-        follower: &FollowerIdentity,
+        follower: &ReplicaIdentity,
     ) -> Result<impl Fn(Option<&RepositoryName>) -> bool + use<>, StorageError> {
         let registry = self.consensus.registry();
         // Other clients have no document, so their groups are those of their last login.
@@ -252,31 +252,31 @@ impl Followers {
         })
     }
 
-    /// All followers as far as this node knows. Does blocking I/O.
-    fn known(&self) -> Result<Vec<KnownFollower>, StorageError> {
+    /// All replicas as far as this node knows. Does blocking I/O.
+    fn known(&self) -> Result<Vec<KnownReplica>, StorageError> {
         let registry = self.consensus.registry();
         let mut known = BTreeMap::new();
         for (key, record) in registry.followers()? {
             if self.counts(&record)? {
                 known.insert(
                     key,
-                    KnownFollower { follower: record.follower, contact: None, reported_ms: record.time_ms },
+                    KnownReplica { follower: record.follower, contact: None, reported_ms: record.time_ms },
                 );
             }
         }
         for (key, heard) in self.contacts.followers() {
             let follower = heard.contact.follower.clone();
             if known.contains_key(&key) || self.permission_of(&follower)?(None) {
-                known.insert(key, KnownFollower { follower, contact: Some(heard), reported_ms: 0 });
+                known.insert(key, KnownReplica { follower, contact: Some(heard), reported_ms: 0 });
             }
         }
         let mut known = Vec::from_iter(known.into_values());
         let records = registry.follows()?;
         let own = registry.cluster_id()?;
         let active = Vec::from_iter(known.iter().filter(|it| it.active().is_some()).map(|it| it.follower.clone()));
-        // The roles have been swapped, or the follower has changed its repositories or its account.
+        // The roles have been swapped, or the replica has changed its repositories or its account.
         known.retain(|it| {
-            let FollowerIdentity { cluster, scope, .. } = &it.follower;
+            let ReplicaIdentity { cluster, scope, .. } = &it.follower;
             let is_source = records
                 .iter()
                 .any(|record| record.role.copies() && record.source == Some(*cluster) && record.scope.overlaps(scope));
@@ -287,63 +287,58 @@ impl Followers {
         Ok(known)
     }
 
-    /// All followers, after asking the other nodes for their contacts.
-    async fn current(&self) -> Result<Vec<KnownFollower>, StorageError> {
+    /// All replicas, after asking the other nodes for their contacts.
+    async fn current(&self) -> Result<Vec<KnownReplica>, StorageError> {
         self.contacts.refresh().await;
         let this = self.clone();
         blocking(move || this.known()).await?
     }
 
-    /// The status of each follower, for operators.
+    /// The status of each replica, for operators.
     pub(crate) async fn statuses(&self) -> Result<Vec<FollowerStatus>, StorageError> {
         Ok(self.current().await?.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
-    /// Says for each follower whether its report can be relied on.
-    pub(crate) async fn states(&self) -> Result<Vec<FollowerState>, StorageError> {
+    /// Says for each replica whether its report can be relied on.
+    pub(crate) async fn states(&self) -> Result<Vec<ReplicaState>, StorageError> {
         let all = self.current().await?;
         let consensus = self.consensus.clone();
         let read = move || {
             let registry = consensus.registry();
             let timeline = consensus.timeline()?;
             let reports = BTreeMap::from_iter(registry.followers()?);
-            let is_renewed = |report: &FollowerRecord| timeline.running_since_ms(report.time_ms) < 2 * RENEWED_EVERY_MS;
+            let is_renewed = |report: &ReplicaRecord| timeline.running_since_ms(report.time_ms) < 2 * RENEWED_EVERY_MS;
             let mut states = Vec::new();
             for known in all {
                 let key = Self::key(&known.follower);
                 let doubt = match known.active() {
-                    None => Some(FollowerDoubt::Silent),
-                    Some(_) if !reports.get(&key).is_some_and(is_renewed) => Some(FollowerDoubt::Unreported),
-                    Some(_) if registry.is_follower_unsure(&key)? => Some(FollowerDoubt::Unsure),
+                    None => Some(ReplicaDoubt::Silent),
+                    Some(_) if !reports.get(&key).is_some_and(is_renewed) => Some(ReplicaDoubt::Unreported),
+                    Some(_) if registry.is_replica_unsure(&key)? => Some(ReplicaDoubt::Unsure),
                     Some(_) => None,
                 };
                 let name = known.status(timeline.now_ms).name();
-                states.push(FollowerState {
-                    name,
-                    cluster: known.follower.cluster,
-                    scope: known.follower.scope,
-                    doubt,
-                });
+                states.push(ReplicaState { name, cluster: known.follower.cluster, scope: known.follower.scope, doubt });
             }
             Ok::<_, StorageError>(states)
         };
         blocking(read).await?
     }
 
-    /// Waits until each follower that is not silent has the blocks of a revision. Returns the followers that have not
+    /// Waits until each replica that is not silent has the blocks of a revision. Returns the replicas that have not
     /// confirmed those blocks.
     pub(crate) async fn await_blocks(
         &self,
         revision: u64,
         max_wait: Duration,
     ) -> Result<Vec<FollowerStatus>, StorageError> {
-        let has_them = |contact: &FollowerContact| contact.blocks_revision >= revision;
+        let has_them = |contact: &ReplicaContact| contact.blocks_revision >= revision;
         let left = self.await_all(max_wait, has_them).await?;
         Ok(left.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
-    /// Asks the followers for a new report, and waits for the followers that are not silent. Returns `false` if no
-    /// follower was asked.
+    /// Asks the replicas for a new report, and waits for the replicas that are not silent. Returns `false` if no
+    /// replica was asked.
     ///
     /// # Errors
     /// Fails without a quorum, or if stored data is damaged.
@@ -352,18 +347,18 @@ impl Followers {
         if known.iter().all(|follower| follower.active().is_none()) {
             return Ok(false);
         }
-        let asked = self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Ask)).await?.revision;
+        let asked = self.consensus.propose(Uuid::new_v4(), command(ReplicasAction::Ask)).await?.revision;
         self.await_all(max_wait, |contact| contact.reported >= asked).await?;
         Ok(true)
     }
 
-    /// Waits until all followers are done or silent, or until `max_wait` has passed. Returns the followers that are not
+    /// Waits until all replicas are done or silent, or until `max_wait` has passed. Returns the replicas that are not
     /// done.
     async fn await_all(
         &self,
         max_wait: Duration,
-        is_done: impl Fn(&FollowerContact) -> bool,
-    ) -> Result<Vec<KnownFollower>, StorageError> {
+        is_done: impl Fn(&ReplicaContact) -> bool,
+    ) -> Result<Vec<KnownReplica>, StorageError> {
         let deadline = Instant::now() + max_wait;
         loop {
             let mut left = self.current().await?;
@@ -375,12 +370,12 @@ impl Followers {
         }
     }
 
-    /// Stores a report. The caller has checked that the account may follow the follower's repositories.
+    /// Stores a report. The caller has checked that the account may follow the replica's repositories.
     /// Images and pulls in other repositories are left out.
     ///
     /// # Errors
-    /// 409 if there are too many followers or another report interferes, 503 without a quorum.
-    pub(crate) async fn receive(&self, follower: FollowerIdentity, report: FollowerReport) -> Result<(), HttpError> {
+    /// 409 if there are too many replicas or another report interferes, 503 without a quorum.
+    pub(crate) async fn receive(&self, follower: ReplicaIdentity, report: FollowerReport) -> Result<(), HttpError> {
         let this = self.clone();
         let sender = follower.clone();
         let ReportPlan { forgotten, mut base, is_due, mut added, mut removed, pulls, totals, unsure } =
@@ -389,7 +384,7 @@ impl Followers {
             self.set_unsure(&follower, true).await?;
         }
         for key in forgotten {
-            self.consensus.propose(Uuid::new_v4(), command(FollowersAction::Forget(key))).await?;
+            self.consensus.propose(Uuid::new_v4(), command(ReplicasAction::Forget(key))).await?;
         }
         for batch in pulls.chunks(ONE_ENTRY) {
             self.consensus.propose(Uuid::new_v4(), Command::RecordPulls(batch.to_vec())).await?;
@@ -400,7 +395,7 @@ impl Followers {
             let added = added.split_off(added.len().saturating_sub(ONE_ENTRY));
             let removed = removed.split_off(removed.len().saturating_sub(ONE_ENTRY - added.len()));
             let action =
-                FollowersAction::Report { key: Self::key(&follower), follower: follower.clone(), base, added, removed };
+                ReplicasAction::Report { key: Self::key(&follower), follower: follower.clone(), base, added, removed };
             let answer = self.consensus.propose(Uuid::new_v4(), command(action)).await?;
             answer.result?;
             base = answer.revision;
@@ -416,17 +411,17 @@ impl Followers {
         Ok(())
     }
 
-    async fn set_unsure(&self, follower: &FollowerIdentity, is_unsure: bool) -> Result<(), HttpError> {
-        let action = FollowersAction::SetUnsure { key: Self::key(follower), is_unsure };
+    async fn set_unsure(&self, follower: &ReplicaIdentity, is_unsure: bool) -> Result<(), HttpError> {
+        let action = ReplicasAction::SetUnsure { key: Self::key(follower), is_unsure };
         self.consensus.propose(Uuid::new_v4(), command(action)).await?;
         Ok(())
     }
 
     /// Compares a report with the state. Does blocking I/O.
-    fn plan(&self, follower: &FollowerIdentity, report: FollowerReport) -> Result<ReportPlan, HttpError> {
+    fn plan(&self, follower: &ReplicaIdentity, report: FollowerReport) -> Result<ReportPlan, HttpError> {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
-        // No follower could report while this site was off.
+        // No replica could report while this site was off.
         let timeline = self.consensus.timeline()?;
         let key = Self::key(follower);
         let mut plan = ReportPlan { is_due: true, ..ReportPlan::default() };
@@ -442,15 +437,15 @@ impl Followers {
             }
         }
         let of_account = others.iter().filter(|account| **account == follower.account).count();
-        if plan.base == 0 && (others.len() >= FOLLOWERS_MAX || of_account >= OF_ONE_ACCOUNT_MAX) {
+        if plan.base == 0 && (others.len() >= REPLICAS_MAX || of_account >= OF_ONE_ACCOUNT_MAX) {
             return Err(HttpError::conflict(format!(
-                "a site takes reports from {FOLLOWERS_MAX} followers, and from {OF_ONE_ACCOUNT_MAX} with one account: give this \
+                "a site takes reports from {REPLICAS_MAX} followers, and from {OF_ONE_ACCOUNT_MAX} with one account: give this \
                  one an account of its own, or let it follow another follower"
             )));
         }
         if report.has_images {
             let images = existing(registry, follower, report.images)?;
-            (plan.added, plan.removed) = differences(registry.follower_images(&key)?, images);
+            (plan.added, plan.removed) = differences(registry.replica_images(&key)?, images);
         }
         for FollowerPull { repository, digest, age_ms } in report.pulls {
             let time_ms = now_ms.saturating_sub(age_ms);
@@ -463,7 +458,7 @@ impl Followers {
         }
         let is_unsure = report.is_unsure || !report.has_images;
         let has_new_uses = !plan.pulls.is_empty() || !plan.added.is_empty();
-        plan.unsure = UnsureSteps::of(registry.is_follower_unsure(&key)?, is_unsure, has_new_uses);
+        plan.unsure = UnsureSteps::of(registry.is_replica_unsure(&key)?, is_unsure, has_new_uses);
         plan.totals = new_totals(registry, follower, report.counts, now_ms)?;
         Ok(plan)
     }
@@ -485,7 +480,7 @@ struct ReportPlan {
     unsure: UnsureSteps,
 }
 
-/// When a report changes the mark that says that a follower may use more images than this site knows. The mark is set
+/// When a report changes the mark that says that a replica may use more images than this site knows. The mark is set
 /// while new pulls and images are stored, so that a report that fails halfway does not look complete.
 #[derive(Default)]
 struct UnsureSteps {
@@ -501,18 +496,18 @@ impl UnsureSteps {
     }
 }
 
-/// The reported images that exist here and are in repositories that the follower follows. Does blocking I/O.
+/// The reported images that exist here and are in repositories that the replica follows. Does blocking I/O.
 fn existing(
     registry: &Registry,
-    follower: &FollowerIdentity,
+    follower: &ReplicaIdentity,
     names: Vec<String>,
 ) -> Result<Vec<ReportedImage>, StorageError> {
     let mut found = Vec::new();
     for image in BTreeSet::from_iter(names) {
-        let exists = match UsedAtFollower::parse(&image) {
+        let exists = match UsedAtReplica::parse(&image) {
             Some(used) if !follower.scope.covers(used.repository().as_str()) => false,
-            Some(UsedAtFollower::Tag(repository, tag)) => registry.tag(&repository, &tag)?.is_some(),
-            Some(UsedAtFollower::Digest(repository, digest)) => registry.manifest(&repository, &digest)?.is_some(),
+            Some(UsedAtReplica::Tag(repository, tag)) => registry.tag(&repository, &tag)?.is_some(),
+            Some(UsedAtReplica::Digest(repository, digest)) => registry.manifest(&repository, &digest)?.is_some(),
             None => false,
         };
         if exists {
@@ -522,7 +517,7 @@ fn existing(
     Ok(found)
 }
 
-fn command(action: FollowersAction) -> Command {
+fn command(action: ReplicasAction) -> Command {
     Command::ChangeFollowers(Box::new(action))
 }
 

@@ -1,9 +1,9 @@
-//! The counts of pulls in the report of a follower. They are totals for each day, so a report can be repeated.
+//! The counts of pulls in the report of a replica. They are totals for each day, so a report can be repeated.
 
 use std::cmp::Reverse;
 
 use flotilla_raft::pull_counts::DailyPulls;
-use flotilla_raft::second_site::{FollowScope, FollowerIdentity};
+use flotilla_raft::second_site::{FollowScope, ReplicaIdentity};
 use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use uuid::Uuid;
 /// The most counts in a report.
 pub(super) const COUNTS_MAX: usize = 20_000;
 
-/// How often a manifest was pulled at a follower on one day.
+/// How often a manifest was pulled at a replica on one day.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct FollowerCount {
@@ -60,7 +60,7 @@ fn keep_newest(counts: &mut Vec<FollowerCount>) {
 /// The reported counts that would change the state, oldest first. Does blocking I/O.
 pub(super) fn new_totals(
     registry: &Registry,
-    follower: &FollowerIdentity,
+    follower: &ReplicaIdentity,
     mut counts: Vec<FollowerCount>,
     now_ms: u64,
 ) -> Result<Vec<DailyPulls>, StorageError> {

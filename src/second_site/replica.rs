@@ -1,18 +1,18 @@
-//! The state and the helpers that all tasks of one follower share.
+//! The state and the helpers that all tasks of one replica share.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::second_site::{FollowRecord, SourcePosition};
+use flotilla_raft::second_site::{FollowRecord, PrimaryPosition};
 use flotilla_raft::{ChangeNotes, CopyOrigin, Provenance, RepositoryName};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use super::SecondSites;
-use super::backlog::{Backlog, FollowerTask, ShownError};
+use super::backlog::{Backlog, ReplicaTask, ShownError};
 use super::documents::{DocumentCopier, Selection};
 use super::error::FollowError;
 use super::link::SiteLink;
@@ -42,7 +42,7 @@ pub(super) struct PartialBlob {
 /// and changes of the document, so an interrupted download can resume.
 pub(super) type Transfers = Arc<Mutex<HashMap<Digest, Arc<tokio::sync::Mutex<Option<PartialBlob>>>>>>;
 
-/// How a follower copies blocks and accounts.
+/// How a replica copies blocks and accounts.
 pub(super) struct DocumentCopyState {
     pub(super) copier: DocumentCopier,
     /// Which documents are copied. Accounts are only included once a comparison has been accepted.
@@ -50,7 +50,7 @@ pub(super) struct DocumentCopyState {
 }
 
 /// The work for one `follow` document while this site follows. It runs on the Raft leader.
-pub(super) struct Follower {
+pub(super) struct Replica {
     pub(super) site: SecondSites,
     /// The record as it was when this work began. It is not updated.
     pub(super) record: FollowRecord,
@@ -68,9 +68,9 @@ pub(super) struct Follower {
     pub(super) rate: Option<Rate>,
 }
 
-impl Follower {
+impl Replica {
     pub(super) fn new(site: SecondSites, record: FollowRecord, mut link: SiteLink, transfers: Transfers) -> Self {
-        link.require_source_of(&record);
+        link.require_primary_of(&record);
         let selection = if record.is_exact { Selection::Everything } else { Selection::Restrictions };
         Self {
             here: site.offer(&link.follow),
@@ -91,14 +91,14 @@ impl Follower {
         self.site.act(&self.record, action).await
     }
 
-    /// The origin to record for a change when the source has not said where it was made.
+    /// The origin to record for a change when the primary has not said where it was made.
     pub(super) fn unknown_origin(&self, is_comparing: bool) -> CopyOrigin {
         let is_first = is_comparing && (self.record.position.is_none() || !self.record.may_delete);
         let provenance = if is_first { Provenance::FirstComparison } else { Provenance::Compared };
         CopyOrigin { actor: None, notes: ChangeNotes { provenance, deletion: None } }
     }
 
-    /// Records for operators that the source has images in a repository that is a cache here.
+    /// Records for operators that the primary has images in a repository that is a cache here.
     pub(super) async fn leave_out(&self, repository: &RepositoryName) -> Result<(), FollowError> {
         if self.site.reread(&self.record)?.standing.left_out.is_none() {
             self.act(FollowAction::LeaveOut(repository.clone())).await?;
@@ -106,13 +106,13 @@ impl Follower {
         Ok(())
     }
 
-    /// Asks the source for the changes after a position. With `may_wait`, the source waits until it has some.
+    /// Asks the primary for the changes after a position. With `may_wait`, the primary waits until it has some.
     ///
     /// Blocks and accounts are copied before this returns, so they are at least as new as the changes. Changes in
     /// repositories that are caches here are removed.
     pub(super) async fn read_changes(
         &self,
-        position: SourcePosition,
+        position: PrimaryPosition,
         may_wait: bool,
     ) -> Result<SourceChanges, FollowError> {
         let status = self.site.status(&self.site.reread(&self.record)?)?;
@@ -153,7 +153,7 @@ impl Follower {
     /// Retries `work` for as long as its errors are temporary, and shows them to operators in the meantime.
     pub(super) async fn retry<T, F: Future<Output = Result<T, FollowError>>>(
         &self,
-        task: FollowerTask,
+        task: ReplicaTask,
         work: impl Fn() -> F,
     ) -> Result<T, FollowError> {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
@@ -170,7 +170,7 @@ impl Follower {
     }
 
     /// Sets or clears the error of a task that operators see. A new error is also logged.
-    pub(super) fn set_error(&self, task: FollowerTask, error: Option<&FollowError>) {
+    pub(super) fn set_error(&self, task: ReplicaTask, error: Option<&FollowError>) {
         let shown = error
             .map(|error| ShownError { text: error.shown(), needs_person: matches!(error, FollowError::Denied(_)) });
         let before = std::mem::replace(self.backlog.lock().error_of(task), shown.clone());

@@ -1,4 +1,4 @@
-//! Stores the reports in which the followers of this site say which images they use.
+//! Stores the reports in which the replicas of this site say which images they use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,38 +7,38 @@ use flotilla_storage::StorageError;
 use super::{Applied, State, keys};
 use crate::answer::{Outcome, Refusal};
 use crate::other_clusters::ReportedImage;
-use crate::second_site::{FollowerRecord, FollowersAction};
+use crate::second_site::{ReplicaRecord, ReplicasAction};
 
-/// Stores or deletes the report of a follower, or asks all followers for a new one.
-pub(super) fn change(state: &mut State<'_>, action: &FollowersAction) -> Applied {
+/// Stores or deletes the report of a replica, or asks all replicas for a new one.
+pub(super) fn change(state: &mut State<'_>, action: &ReplicasAction) -> Applied {
     match action {
-        FollowersAction::Report { key, follower, base, added, removed } => {
-            let stored: Option<FollowerRecord> = state.get(&keys::follower(key))?;
+        ReplicasAction::Report { key, follower, base, added, removed } => {
+            let stored: Option<ReplicaRecord> = state.get(&keys::follower(key))?;
             if stored.map_or(0, |record| record.revision) != *base {
                 return Ok(Err(Refusal::FollowConflict("another report has arrived in the meantime".to_owned())));
             }
             change_images(state, key, added, removed)?;
             let record =
-                FollowerRecord { follower: follower.clone(), revision: state.index(), time_ms: state.time_ms() };
+                ReplicaRecord { follower: follower.clone(), revision: state.index(), time_ms: state.time_ms() };
             state.replace(keys::follower(key), &record)?;
         }
-        FollowersAction::Forget(key) => {
+        ReplicasAction::Forget(key) => {
             state.delete_long(keys::follower(key))?;
-            if state.exists(&keys::follower_unsure(key))? {
-                state.delete(keys::follower_unsure(key));
+            if state.exists(&keys::replica_unsure(key))? {
+                state.delete(keys::replica_unsure(key));
             }
             for bucket in 0..=u8::MAX {
-                state.delete_long(keys::follower_images(key, bucket))?;
+                state.delete_long(keys::replica_images(key, bucket))?;
             }
         }
-        FollowersAction::Ask => state.put(keys::followers_asked(), &state.index())?,
-        FollowersAction::SetUnsure { key, is_unsure: true } => state.put_raw(keys::follower_unsure(key), Vec::new()),
-        FollowersAction::SetUnsure { key, is_unsure: false } => state.delete(keys::follower_unsure(key)),
+        ReplicasAction::Ask => state.put(keys::replicas_asked(), &state.index())?,
+        ReplicasAction::SetUnsure { key, is_unsure: true } => state.put_raw(keys::replica_unsure(key), Vec::new()),
+        ReplicasAction::SetUnsure { key, is_unsure: false } => state.delete(keys::replica_unsure(key)),
     }
     Ok(Ok(Outcome::Done))
 }
 
-/// Updates the images of a follower's report. They are spread over buckets, and only the affected rows are rewritten.
+/// Updates the images of a replica's report. They are spread over buckets, and only the affected rows are rewritten.
 fn change_images(
     state: &mut State<'_>,
     key: &str,
@@ -54,7 +54,7 @@ fn change_images(
     let removed = BTreeSet::from_iter(removed);
 
     for bucket in buckets {
-        let row = keys::follower_images(key, bucket);
+        let row = keys::replica_images(key, bucket);
         let mut images: BTreeSet<ReportedImage> = state.get(&row)?.unwrap_or_default();
         images.retain(|image| !removed.contains(image));
         for image in added_by_bucket.remove(&bucket).unwrap_or_default() {
