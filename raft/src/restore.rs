@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// Why a cluster is not restored from its own backup. Nothing says whether a tag is newer here or there.
-pub const OWN_BACKUP: &str = "this cluster has made the backup, so it cannot be restored from it. Restore into a new \
-                              cluster with new volumes, and keep the old volumes until you have checked the result. To \
-                              bring back single repositories, import them without --restore";
+pub const OWN_BACKUP: &str = "a cluster cannot be restored from its own backup. Restore into a new cluster with new \
+                              volumes, and keep the old volumes until you have checked the result. To bring back \
+                              single repositories, import them without --restore";
 
 /// Identifies a backup within its archive.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

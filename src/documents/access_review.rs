@@ -2,13 +2,15 @@
 //! or an owner comes or goes. Everything here does blocking I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flotilla_raft::{Actor, DocumentKind, DocumentName, DocumentVersion, Registry};
 use flotilla_storage::StorageError;
 
 use super::Document;
 use super::access::{AccessRules, subjects};
-use super::account::{Robot, User, team_in};
+use super::account::{Robot, team_in};
+use super::content::DocumentContent;
 use super::in_force::InForce;
 use super::references::WARNINGS_MAX;
 use super::rights::{self, RightChange};
@@ -44,7 +46,7 @@ pub(crate) struct AccessReview<'a> {
     author: ChangeAuthor<'a>,
     teams: Teams,
     /// The access documents that the change replaces, by their names. A deleted one has no rules.
-    new_rules: BTreeMap<String, AccessRules>,
+    new_rules: BTreeMap<String, Arc<AccessRules>>,
 }
 
 impl<'a> AccessReview<'a> {
@@ -57,11 +59,13 @@ impl<'a> AccessReview<'a> {
         deleted: &[DocumentName],
     ) -> Result<Self, StorageError> {
         let mut new_rules = BTreeMap::new();
-        for Document { name, text, .. } in put.iter().filter(|document| document.name.kind() == DocumentKind::Access) {
-            new_rules.insert(name.name().to_owned(), AccessRules::parse(text).unwrap_or_default());
+        for Document { name, content, .. } in put {
+            if let DocumentContent::Access(rules) = content {
+                new_rules.insert(name.name().to_owned(), rules.clone());
+            }
         }
         for name in deleted.iter().filter(|name| name.kind() == DocumentKind::Access) {
-            new_rules.insert(name.name().to_owned(), AccessRules::default());
+            new_rules.insert(name.name().to_owned(), Arc::default());
         }
         let teams = match author.owned {
             Some(owned) => owned.clone(),
@@ -70,24 +74,33 @@ impl<'a> AccessReview<'a> {
         Ok(Self { registry, in_force, author, teams, new_rules })
     }
 
-    /// What it means if a document gets the text `after`, or is deleted.
+    /// What it means if a document is replaced by `put`, or is deleted.
     pub(crate) fn consequences(
         &self,
         name: &DocumentName,
-        after: Option<&str>,
+        put: Option<&Document>,
     ) -> Result<AccessConsequences, StorageError> {
-        let before = text_in_force(self.registry, name)?;
-        let before = before.as_deref();
-        let mut found =
-            AccessConsequences { rights: rights::between(name, before, after), ..AccessConsequences::default() };
+        let text = text_in_force(self.registry, name)?;
+        let before = DocumentContent::granting(name, text.as_deref());
+        let after = put.map_or(&DocumentContent::Other, |document| &document.content);
+        let mut found = AccessConsequences { rights: rights::compare(&before, after), ..AccessConsequences::default() };
         if let Some(paths) = self.author.owned.map(Teams::paths) {
             found.rights.retain(|right| right.gained || right.is_within(&paths));
         }
-        if !self.author.has_read && after.is_some() {
-            found.warnings.extend(self.replaced_work(name, before, after, &found.rights)?);
+        if !self.author.has_read
+            && let Some(put) = put
+        {
+            found.warnings.extend(self.replaced_work(name, text.as_deref(), &put.text, &found.rights)?);
         }
         match name.kind() {
-            DocumentKind::User | DocumentKind::Robot => self.review_account(name, before, after, &mut found)?,
+            DocumentKind::User | DocumentKind::Robot => {
+                self.review_account(
+                    name,
+                    text.is_some().then_some(&before),
+                    put.is_some().then_some(after),
+                    &mut found,
+                )?;
+            }
             DocumentKind::Access if name.is_default() => self.review_owners(&mut found.warnings)?,
             _ => {}
         }
@@ -105,7 +118,7 @@ impl<'a> AccessReview<'a> {
         &self,
         name: &DocumentName,
         before: Option<&str>,
-        after: Option<&str>,
+        after: &str,
         rights: &[RightChange],
     ) -> Result<Vec<String>, StorageError> {
         let mut warnings = Vec::new();
@@ -120,7 +133,7 @@ impl<'a> AccessReview<'a> {
         let mut next = self.registry.document_version(name, None)?;
         if let Some((revision, current)) = &next
             && let Some(by) = self.other_author(name, current)
-            && before.map(without_source) != after.map(without_source)
+            && before.map(without_source) != Some(without_source(after))
         {
             warnings.push(format!("this replaces the change that {by} (revision {revision})"));
         }
@@ -155,8 +168,8 @@ impl<'a> AccessReview<'a> {
     fn review_account(
         &self,
         name: &DocumentName,
-        before: Option<&str>,
-        after: Option<&str>,
+        before: Option<&DocumentContent>,
+        after: Option<&DocumentContent>,
         found: &mut AccessConsequences,
     ) -> Result<(), StorageError> {
         let account = format!("{}:{}", name.kind(), name.name());
@@ -164,7 +177,7 @@ impl<'a> AccessReview<'a> {
         let owned_after = self.owned_by(&account, after);
         for team in owned_before.iter().filter(|team| owned_after.get(&team.name).is_none()) {
             found.warnings.extend(self.known_tokens(&account, team)?);
-            let team = self.new_rules.get("default").map_or(&self.teams, AccessRules::teams).get(&team.name);
+            let team = self.new_rules.get("default").map_or(&self.teams, |rules| rules.teams()).get(&team.name);
             if let Some(team) = team.filter(|team| team.owners.iter().flatten().eq([&account])) {
                 found
                     .warnings
@@ -191,7 +204,9 @@ impl<'a> AccessReview<'a> {
                     remarks.push(format!("{account} owns the team {}{}", team.name, robots.unwrap_or_default()));
                 }
             }
-            (Some(before), Some(after)) if gets_permanent_token(before, after) => {
+            (Some(DocumentContent::Robot(before)), Some(DocumentContent::Robot(after)))
+                if gets_permanent_token(before, after) =>
+            {
                 found.warnings.push("the new token never expires, unlike the one before it".to_owned());
             }
             _ => {}
@@ -211,13 +226,14 @@ impl<'a> AccessReview<'a> {
         Ok(())
     }
 
-    /// The teams that an account owns with this text.
-    fn owned_by(&self, account: &str, text: Option<&str>) -> Teams {
-        let groups = text.and_then(|text| match Actor::parse(account) {
-            Actor::User(_) => Some(User::parse(text).ok()?.groups),
-            _ => Some(Robot::parse(text).ok().filter(|robot| robot.team.is_none())?.groups),
-        });
-        groups.map(|groups| self.teams.owned_by(&subjects(account, &groups))).unwrap_or_default()
+    /// The teams that an account owns in one of its versions.
+    fn owned_by(&self, account: &str, version: Option<&DocumentContent>) -> Teams {
+        let groups = match version {
+            Some(DocumentContent::User(user)) => &user.groups,
+            Some(DocumentContent::Robot(robot)) if robot.team.is_none() => &robot.groups,
+            _ => return Teams::default(),
+        };
+        self.teams.owned_by(&subjects(account, groups))
     }
 
     fn known_tokens(&self, owner: &str, team: &Team) -> Result<Option<String>, StorageError> {
@@ -272,8 +288,7 @@ impl<'a> AccessReview<'a> {
 }
 
 /// Whether a robot whose newest token expires gets one that does not.
-fn gets_permanent_token(before: &str, after: &str) -> bool {
-    let (Ok(before), Ok(after)) = (Robot::parse(before), Robot::parse(after)) else { return false };
+fn gets_permanent_token(before: &Robot, after: &Robot) -> bool {
     before.tokens.last().is_some_and(|token| token.expires.is_some())
         && after.tokens.iter().any(|token| token.expires.is_none() && !before.tokens.contains(token))
 }

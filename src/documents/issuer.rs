@@ -389,13 +389,10 @@ impl Issuer {
     }
 }
 
-/// The [`Issuer::redirect_note`] for the text of a document, or that it has no `login`; `None` for other kinds.
-pub(crate) fn redirect_note_for(kind: DocumentKind, text: &str, members: &[Member]) -> Option<String> {
-    if kind != DocumentKind::Issuer {
-        return None;
-    }
+/// The [`Issuer::redirect_note`] of an issuer, or that it has no `login`.
+pub(crate) fn login_note(issuer: &Issuer, members: &[Member]) -> String {
     let without_login = "its tokens work as passwords; for a button on the login page, add `login: {}`";
-    Some(Issuer::parse(text).ok()?.redirect_note(members).unwrap_or_else(|| without_login.to_owned()))
+    issuer.redirect_note(members).unwrap_or_else(|| without_login.to_owned())
 }
 
 impl WrittenLogin {

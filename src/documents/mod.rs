@@ -16,6 +16,7 @@ pub(crate) mod authorities;
 pub(crate) mod block;
 pub(crate) mod claims;
 pub(crate) mod cluster;
+pub(crate) mod content;
 pub(crate) mod delegation;
 pub(crate) mod demand;
 pub(crate) mod exception;
@@ -76,12 +77,12 @@ pub(crate) mod upstreams;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::command::DocumentBatch;
-use flotilla_raft::rules::{RuleSet, SpaceRules};
+use flotilla_raft::rules::SpaceRules;
 use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentKind, DocumentName, level};
-use flotilla_storage::Digest;
 use serde::Deserialize;
 
 use crate::documents::scanner::ScannerKeys;
@@ -90,6 +91,7 @@ use access::AccessRules;
 use account::{Robot, User};
 use block::Block;
 use cluster::ExpectedCluster;
+use content::DocumentContent;
 use follow::Follow;
 use hook::Hook;
 use issuer::Issuer;
@@ -121,7 +123,7 @@ struct Head {
 }
 
 /// A valid document.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub(crate) struct Document {
     pub(crate) name: DocumentName,
     /// The original text.
@@ -133,12 +135,7 @@ pub(crate) struct Document {
     /// The parts that are valid, but may do less than their author expects.
     pub(crate) warnings: Vec<String>,
     pub(crate) references: References,
-    /// The rules for apply. Only settings have them.
-    rules: Option<Box<RuleSet>>,
-    /// The rules about space, for apply. Only the document about retention has them.
-    space: Option<Box<SpaceRules>>,
-    /// The digests that a block stops, for apply.
-    blocked: Vec<Digest>,
+    pub(crate) content: DocumentContent,
 }
 
 /// Why a document is invalid, with the place and a correction.
@@ -173,13 +170,11 @@ impl Document {
                 false => InvalidDocument(reason),
             })?;
         let at = |invalid: &dyn Display| InvalidDocument(format!("{kind} document at line {line}: {invalid}"));
-        let mut space = None;
         let mut level = level::FLOOR;
         let mut references = References::default();
-        let mut blocked = Vec::new();
         let mut flaw = None;
         let mut warnings = Vec::new();
-        let (name, rules) = match kind {
+        let (name, content) = match kind {
             DocumentKind::Settings => {
                 let settings: Settings = yaml(padded)?;
                 settings.check(is_new).map_err(|invalid| at(&invalid))?;
@@ -188,20 +183,19 @@ impl Document {
                 references.define("cache", settings.upstreams.iter().map(|upstream| &upstream.repositories));
                 references.repositories = settings.patterns();
                 references.files = named_files::of_upstreams(&settings.upstreams);
-                (kind.to_string(), Some(Box::new(settings.rules())))
+                (kind.to_string(), DocumentContent::Settings(Box::new(settings.rules())))
             }
             DocumentKind::Policy => {
                 let policy = Policy::read(padded, 0, is_new).map_err(|invalid| at(&invalid))?;
                 references.clients = policy.signers();
                 level = policy.level();
                 warnings = policy.warnings();
-                (format!("{kind}/{}", policy.name), None)
+                (format!("{kind}/{}", policy.name), DocumentContent::Other)
             }
             DocumentKind::Block => {
                 let block = Block::parse(padded).map_err(|invalid| at(&invalid))?;
                 flaw = block.flaw();
-                blocked = block.digests;
-                (format!("{kind}/{}", block.name), None)
+                (format!("{kind}/{}", block.name), DocumentContent::Block(Arc::new(block)))
             }
             DocumentKind::Signer => {
                 let signer = Signer::parse(padded).map_err(|invalid| at(&invalid))?;
@@ -211,33 +205,32 @@ impl Document {
                     .extend(signer.repository.iter().map(|name| ("repository".into(), name.to_string())));
                 flaw = signer.key().and_then(PublicKey::flaw).map(|flaw| format!("key: {flaw}"));
                 flaw = flaw.or_else(|| signer.identity()?.flaw());
-                (format!("{kind}/{}", signer.name), None)
+                (format!("{kind}/{}", signer.name), DocumentContent::Other)
             }
             DocumentKind::Access => {
                 let rules = AccessRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references = rules.references();
                 let name = rules.1.describe(kind, &mut references);
-                (name, None)
+                (name, DocumentContent::Access(Arc::new(rules)))
             }
             DocumentKind::Retention => {
                 let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references.repositories = retention.patterns();
                 let name = retention.part.describe(kind, &mut references);
-                space = Some(Box::new(retention.space));
-                (name, None)
+                (name, DocumentContent::Retention(Box::new(retention.space)))
             }
             DocumentKind::User => {
                 let user = User::parse(padded).map_err(|invalid| at(&invalid))?;
                 flaw = user.flaw();
                 references.define("user", [&user.name]);
                 references.define("group", &user.groups);
-                (format!("{kind}/{}", user.name), None)
+                (format!("{kind}/{}", user.name), DocumentContent::User(Arc::new(user)))
             }
             DocumentKind::Robot => {
                 let robot = Robot::parse(padded).map_err(|invalid| at(&invalid))?;
                 references.define("robot", [&robot.name]);
                 references.define("group", &robot.groups);
-                (format!("{kind}/{}", robot.name), None)
+                (format!("{kind}/{}", robot.name), DocumentContent::Robot(Arc::new(robot)))
             }
             DocumentKind::Issuer => {
                 let issuer = Issuer::parse(padded).map_err(|invalid| at(&invalid))?;
@@ -257,30 +250,30 @@ impl Document {
                     references.define("email", [&issuer.name]);
                 }
                 references.files = named_files::of_issuer(&issuer);
-                (format!("{kind}/{}", issuer.name), None)
+                (format!("{kind}/{}", issuer.name), DocumentContent::Issuer(Arc::new(issuer)))
             }
             DocumentKind::Hook => {
                 let hook = Hook::parse(padded).map_err(|invalid| at(&invalid))?;
                 references.repositories = hook.patterns();
                 references.files = named_files::of_hook(&hook);
-                (format!("{kind}/{}", hook.name), None)
+                (format!("{kind}/{}", hook.name), DocumentContent::Hook(Arc::new(hook)))
             }
             DocumentKind::Cluster => {
                 let cluster = ExpectedCluster::parse(padded).map_err(|invalid| at(&invalid))?;
-                (format!("{kind}/{}", cluster.name), None)
+                (format!("{kind}/{}", cluster.name), DocumentContent::Other)
             }
             DocumentKind::Follow => {
                 let follow = Follow::parse(padded).map_err(|invalid| at(&invalid))?;
                 references.files = named_files::of_follow(&follow);
-                (format!("{kind}/{}", follow.name), None)
+                (format!("{kind}/{}", follow.name), DocumentContent::Follow(Arc::new(follow)))
             }
             DocumentKind::Revocations => {
                 Revocations::parse(padded).map_err(|invalid| at(&invalid))?;
-                (kind.to_string(), None)
+                (kind.to_string(), DocumentContent::Other)
             }
             DocumentKind::Scanner => {
                 level = ScannerKeys::parse(padded).map_err(|invalid| at(&invalid))?.level();
-                (kind.to_string(), None)
+                (kind.to_string(), DocumentContent::Other)
             }
             DocumentKind::Unknown => return Err(at(&"this release does not know its kind")),
         };
@@ -288,12 +281,12 @@ impl Document {
         warnings.extend(pattern_warnings::of(kind, text));
         warnings.extend(lookalikes::warnings(text));
         let flaw = flaw.or_else(|| spelling::flaw(text)).map(|flaw| at(&flaw).0);
-        Ok(Self { name, text: text.to_owned(), level, flaw, warnings, references, rules, space, blocked })
+        Ok(Self { name, text: text.to_owned(), level, flaw, warnings, references, content })
     }
 
     /// Whether it is a robot that belongs to a team.
     pub(crate) fn is_team_robot(&self) -> bool {
-        self.name.kind() == DocumentKind::Robot && account::team_in(&self.text).is_some()
+        self.content.team().is_some()
     }
 
     /// Whether it is a policy that names this signer.
@@ -421,13 +414,20 @@ pub(crate) fn batch(
     merged: Option<SpaceChange>,
 ) -> DocumentBatch {
     let deletes = |kind: DocumentKind| deleted.iter().any(|name| name.kind() == kind);
-    let rules = documents.iter().find_map(|document| document.rules.clone());
-    let rules = rules.or_else(|| deletes(DocumentKind::Settings).then(Box::default));
-    let space = documents.iter().find_map(|document| document.space.clone());
+    let mut rules = deletes(DocumentKind::Settings).then(Box::default);
+    let mut space = None;
+    let mut blocks = Vec::new();
+    for Document { name, content, .. } in &documents {
+        match content {
+            DocumentContent::Settings(new) => rules = Some(new.clone()),
+            DocumentContent::Retention(new) if space.is_none() => space = Some(new.clone()),
+            DocumentContent::Block(block) => blocks.push((name.clone(), block.digests.clone())),
+            _ => {}
+        }
+    }
     let space = space.or_else(|| deletes(DocumentKind::Retention).then(Box::default));
-    let blocks = documents.iter().map(|document| (document.name.clone(), document.blocked.clone()));
-    let blocks = blocks.chain(deleted.iter().map(|name| (name.clone(), Vec::new())));
-    let blocks: Vec<_> = blocks.filter(|(name, _)| name.kind() == DocumentKind::Block).collect();
+    let lifted = deleted.iter().filter(|name| name.kind() == DocumentKind::Block);
+    blocks.extend(lifted.map(|name| (name.clone(), Vec::new())));
     let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
     let changes = changes.chain(deleted.into_iter().map(|name| DocumentChange { name, text: None })).collect();
     let (space, retention_revision) = match merged {
@@ -471,10 +471,11 @@ mod tests {
         assert_eq!(names, ["settings/default", "policy/prod"]);
         assert_eq!(found[0].text, format!("# ours\n{SETTINGS}"));
         assert_eq!(found[1].text, format!("# why\n{POLICY}"));
-        assert_eq!(found[0].rules.as_ref().unwrap().history_ms, 60_000);
+        let rules = |documents| batch(documents, Vec::new(), None, None).rules.unwrap();
+        assert_eq!(rules(found.clone()).history_ms, 60_000);
         assert_eq!(parse_all(&join(found.iter().map(|document| document.text.clone()))).unwrap(), found);
         let json = r#"{"kind":"settings","history":"1m"}"#;
-        assert_eq!(parse_all(json).unwrap()[0].rules, found[0].rules);
+        assert_eq!(rules(parse_all(json).unwrap()), rules(found));
     }
 
     #[test]

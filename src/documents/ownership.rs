@@ -10,6 +10,7 @@ use flotilla_storage::StorageError;
 
 use super::access::{AccessRules, Permission};
 use super::account::team_in;
+use super::content::DocumentContent;
 use super::in_force::InForce;
 use super::retention::RetentionRules;
 use super::source::{SOURCE_COMMENT, source_in, text_in_force};
@@ -88,7 +89,7 @@ impl Ownership<'_> {
             check_text(document, current.as_deref())?;
             check_patterns(document, team, current.as_deref())?;
             match name.kind() {
-                DocumentKind::Access => check_anonymous(name, team, &document.text, current.as_deref())?,
+                DocumentKind::Access => check_anonymous(document, team, current.as_deref())?,
                 DocumentKind::Retention => check_history(name, Some(&document.text), current.as_deref())?,
                 _ if current.as_deref().and_then(team_in).as_ref() != Some(&team.name) => {
                     self.check_name_is_free(name, team)?;
@@ -164,7 +165,7 @@ impl Ownership<'_> {
     /// The team of a robot's new text, if the owner may write that.
     fn check_robot(&self, document: &Document) -> Result<&Team, OwnershipError> {
         let name = &document.name;
-        let Some(team) = team_in(&document.text).and_then(|team| self.teams.get(&team)) else {
+        let Some(team) = document.content.team().and_then(|team| self.teams.get(team)) else {
             let teams = Vec::from_iter(self.teams.iter().map(|team| team.name.as_str())).join(" or ");
             return refused(format!(
                 "{name}: team: as an owner, you can only have robots of the team {teams}; use --team"
@@ -275,11 +276,9 @@ fn check_text(document: &Document, current: Option<&str>) -> Result<(), Ownershi
 /// Refuses patterns outside the team's paths. They have no effect now, but they would once the delegation changes. Rights
 /// that are in the document already may stay, so that an owner can still remove members after a path was taken away.
 fn check_patterns(document: &Document, team: &Team, current: Option<&str>) -> Result<(), OwnershipError> {
-    let Document { name, text, references, .. } = document;
-    let access = match current {
-        Some(current) if name.kind() == DocumentKind::Access => {
-            Some((AccessRules::parse(text)?, AccessRules::parse(current).unwrap_or_default()))
-        }
+    let Document { name, content, references, .. } = document;
+    let access = match (content, current) {
+        (DocumentContent::Access(new), Some(current)) => Some((new, AccessRules::parse(current).unwrap_or_default())),
         _ => None,
     };
     let is_allowed = |pattern: &str| {
@@ -300,9 +299,9 @@ fn check_patterns(document: &Document, team: &Team, current: Option<&str>) -> Re
 }
 
 /// Refuses new rights for anonymous clients. Those that an administrator has written may stay.
-fn check_anonymous(name: &DocumentName, team: &Team, text: &str, current: Option<&str>) -> Result<(), OwnershipError> {
+fn check_anonymous(document: &Document, team: &Team, current: Option<&str>) -> Result<(), OwnershipError> {
     let anonymous = [ANONYMOUS.to_owned()];
-    let new = AccessRules::parse(text)?;
+    let Document { name, content: DocumentContent::Access(new), .. } = document else { return Ok(()) };
     let current = current.and_then(|text| AccessRules::parse(text).ok()).unwrap_or_default();
     let kept = current.granted(&anonymous);
     for (may, pattern) in new.granted(&anonymous) {

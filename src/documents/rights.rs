@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
-use flotilla_raft::{Actor, DocumentKind, DocumentName};
+use flotilla_raft::{Actor, DocumentName};
 use serde::{Deserialize, Serialize};
 
 use super::access::{ADMINS, AccessRules};
-use super::account::{Robot, User};
-use super::issuer::Issuer;
+use super::content::DocumentContent;
 use super::teams::Paths;
 
 /// The most changes that are listed for one document.
@@ -76,8 +76,13 @@ pub(crate) fn between(name: &DocumentName, before: Option<&str>, after: Option<&
     if before == after {
         return Vec::new();
     }
-    let before = GrantedRights::by(name, before);
-    let after = GrantedRights::by(name, after);
+    compare(&DocumentContent::granting(name, before), &DocumentContent::granting(name, after))
+}
+
+/// Compares two versions of a document.
+pub(super) fn compare(before: &DocumentContent, after: &DocumentContent) -> Vec<RightChange> {
+    let before = GrantedRights::new(before);
+    let after = GrantedRights::new(after);
     let mut changes = Vec::new();
     // One client at a time, because rules multiply their clients by their patterns.
     for who in before.clients().union(&after.clients()) {
@@ -97,21 +102,16 @@ pub(crate) fn between(name: &DocumentName, before: Option<&str>, after: Option<&
 /// What one version of a document grants.
 #[derive(Default)]
 struct GrantedRights {
-    rules: AccessRules,
+    rules: Arc<AccessRules>,
     /// The other rights of each client, with their targets.
     others: BTreeMap<String, BTreeSet<(String, String)>>,
 }
 
 impl GrantedRights {
-    fn by(name: &DocumentName, text: Option<&str>) -> Self {
-        text.and_then(|text| Self::parse(name, text)).unwrap_or_default()
-    }
-
-    fn parse(name: &DocumentName, text: &str) -> Option<Self> {
+    fn new(content: &DocumentContent) -> Self {
         let mut rights = Self::default();
-        match name.kind() {
-            DocumentKind::Access => {
-                let rules = AccessRules::parse(text).ok()?;
+        match content {
+            DocumentContent::Access(rules) => {
                 for team in rules.teams().iter() {
                     let whole = format!("team:{}", team.name);
                     team.paths.iter().for_each(|path| rights.add(&whole, TEAM_PATH, path));
@@ -120,30 +120,25 @@ impl GrantedRights {
                         rights.add(&whole, PUBLISH, "");
                     }
                 }
-                rights.rules = rules;
+                rights.rules = rules.clone();
             }
-            DocumentKind::User => {
-                User::parse(text)
-                    .ok()?
-                    .groups
-                    .iter()
-                    .for_each(|group| rights.add(Actor::User(name.name()), MEMBER, group));
+            DocumentContent::User(user) => {
+                user.groups.iter().for_each(|group| rights.add(Actor::User(&user.name), MEMBER, group));
             }
-            DocumentKind::Robot => {
-                let robot = Robot::parse(text).ok()?;
-                robot.groups.iter().for_each(|group| rights.add(Actor::Robot(name.name()), MEMBER, group));
+            DocumentContent::Robot(robot) => {
+                robot.groups.iter().for_each(|group| rights.add(Actor::Robot(&robot.name), MEMBER, group));
                 if let Some(team) = &robot.team {
-                    rights.add(Actor::Robot(name.name()), TEAM_ROBOT, team);
+                    rights.add(Actor::Robot(&robot.name), TEAM_ROBOT, team);
                 }
             }
-            DocumentKind::Issuer => {
-                for (members, group) in Issuer::parse(text).ok()?.group_members() {
+            DocumentContent::Issuer(issuer) => {
+                for (members, group) in issuer.group_members() {
                     rights.add(members, MEMBER, &group);
                 }
             }
             _ => {}
         }
-        Some(rights)
+        rights
     }
 
     fn add(&mut self, who: impl fmt::Display, right: &str, target: &str) {

@@ -11,7 +11,8 @@ use flotilla_raft::{DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::Document;
-use super::account::{Robot, User, account_secret, is_account, secrets_in};
+use super::account::{Robot, User, account_secret, is_account};
+use super::content::DocumentContent;
 use super::secret_history::SecretHistory;
 use super::source::keeping_source;
 
@@ -68,8 +69,8 @@ impl Screened {
 
     /// The secrets of the accounts after the change.
     fn held(&self, deleted: &[DocumentName]) -> Vec<HeldSecrets> {
-        let put = self.documents.iter().filter_map(|Document { name, text, .. }| {
-            Some(HeldSecrets { account: name.clone(), secrets: secrets_in(name, text)? })
+        let put = self.documents.iter().filter_map(|Document { name, content, .. }| {
+            Some(HeldSecrets { account: name.clone(), secrets: content.secrets()? })
         });
         let deleted = deleted.iter().filter(|name| is_account(name));
         put.chain(deleted.map(|name| HeldSecrets { account: name.clone(), secrets: Vec::new() })).collect()
@@ -89,8 +90,8 @@ impl Screened {
         }
         let recorded = BTreeSet::from_iter(recorded);
         let robots = Vec::from_iter(registry.document_names()?.into_iter().filter(has_tokens));
-        for Document { name, text, .. } in self.documents.iter().filter(|document| has_tokens(&document.name)) {
-            let Ok(robot) = Robot::parse(text) else { continue };
+        for Document { name, content, .. } in &self.documents {
+            let DocumentContent::Robot(robot) = content else { continue };
             for hash in robot.tokens.iter().filter_map(|token| token.hash()) {
                 let secret = account_secret(&robot.name, &hash);
                 let was_its_token =
@@ -192,8 +193,8 @@ fn reason(SecretObjection { account, owner, .. }: &SecretObjection, exists: bool
 
 /// An account without some secrets. If none is left, it keeps those of its current text; `None` if there is no such text.
 pub(super) fn without(declared: &Document, refused: &[AccountSecret], current: Option<&str>) -> Option<Document> {
-    let text = if has_tokens(&declared.name) {
-        let mut robot = Robot::parse(&declared.text).ok()?;
+    let text = if let DocumentContent::Robot(robot) = &declared.content {
+        let mut robot = Robot::clone(robot);
         let is_refused = |hash: [u8; 32]| refused.contains(&account_secret(declared.name.name(), &hash));
         robot.tokens.retain(|token| !token.hash().is_some_and(is_refused));
         if robot.tokens.is_empty() {
@@ -210,6 +211,7 @@ pub(super) fn without(declared: &Document, refused: &[AccountSecret], current: O
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::documents::account::secrets_in;
 
     fn robot(tokens: &str) -> String {
         let tokens =

@@ -10,6 +10,7 @@ use flotilla_storage::StorageError;
 
 use super::account::secrets_in;
 use super::block::Block;
+use super::content::DocumentContent;
 use super::{DOCUMENT_MAX, Document, InvalidDocument};
 
 /// The longest name of a source, in bytes.
@@ -149,7 +150,7 @@ fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName
         freed.extend(secrets.into_iter().flatten().map(|secret| secret.plain));
     }
     let takes_over = |document: &&Document| {
-        secrets_in(&document.name, &document.text).into_iter().flatten().any(|secret| freed.contains(&secret.plain))
+        document.content.secrets().into_iter().flatten().any(|secret| freed.contains(&secret.plain))
     };
     Ok(plan.put.iter().filter(takes_over).map(|document| document.name.clone()).collect())
 }
@@ -218,15 +219,18 @@ pub(crate) fn is_empty_list(text: &str) -> bool {
 
 /// What was done in an emergency must outlast a source that does not know about it yet.
 fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'static str>, SyncError> {
-    let Document { name, text, .. } = document;
-    match (name.kind(), text_in_force(registry, name)?) {
+    let Document { name, content, .. } = document;
+    let current = text_in_force(registry, name)?;
+    if let (DocumentContent::Block(declared), Some(current)) = (content, &current) {
+        return of_block(declared, &Block::parse(current)?);
+    }
+    match (name.kind(), current) {
         (DocumentKind::Revocations, _) => {
             Err(SyncError::Refused("remove the document revocations: `flotilla user revoke` keeps it".into()))
         }
         (DocumentKind::Scanner, Some(current)) if !document.repeats(&current) => {
             Ok(Some("the scanner's keys stay as they are; remove this document from the source"))
         }
-        (DocumentKind::Block, Some(current)) => of_block(&Block::parse(text)?, &Block::parse(&current)?),
         _ => Ok(None),
     }
 }

@@ -9,6 +9,7 @@ use flotilla_storage::StorageError;
 use super::Document;
 use super::access::AccessRules;
 use super::account::{Robot, team_in};
+use super::content::DocumentContent;
 use super::delegation::{self, has_teams};
 use super::in_force::{DocumentError, InForce};
 use super::references::WARNINGS_MAX;
@@ -84,8 +85,12 @@ impl<'a> TeamReview<'a> {
         ))
     }
 
-    /// The warnings about a document that is applied, or deleted if it has no `text`.
-    pub(crate) fn warnings(&self, name: &DocumentName, text: Option<&str>) -> Result<Vec<String>, StorageError> {
+    /// The warnings about a document that is applied, or deleted if it has no `content`.
+    pub(crate) fn warnings(
+        &self,
+        name: &DocumentName,
+        content: Option<&DocumentContent>,
+    ) -> Result<Vec<String>, StorageError> {
         let mut warnings = Vec::new();
         if has_teams(name) {
             self.warn_of_former_teams(&mut warnings)?;
@@ -94,12 +99,12 @@ impl<'a> TeamReview<'a> {
         if has_quotas(name) || (has_teams(name) && !self.touched.iter().any(has_quotas)) {
             self.warn_of_quotas(&mut warnings);
         }
-        match (name.kind(), text) {
-            (DocumentKind::Access, Some(text)) => self.warn_of_robots(name, text, &mut warnings)?,
-            (DocumentKind::Robot, Some(text)) => {
-                warnings.extend(self.inherited_tokens(name, text)?);
-                if let Some(team) = Robot::parse(text).ok().and_then(|robot| robot.team)
-                    && self.after.get(&team).is_none()
+        match content {
+            Some(DocumentContent::Access(rules)) => self.warn_of_robots(name, rules, &mut warnings)?,
+            Some(DocumentContent::Robot(robot)) => {
+                warnings.extend(self.inherited_tokens(name, robot)?);
+                if let Some(team) = &robot.team
+                    && self.after.get(team).is_none()
                 {
                     warnings.push(format!("it cannot log in until the access document lists {team} in `delegations`"));
                 }
@@ -111,9 +116,13 @@ impl<'a> TeamReview<'a> {
     }
 
     /// The warnings about an access document from a backup, whose text nobody has looked at.
-    pub(crate) fn restore_warnings(&self, name: &DocumentName, text: &str) -> Result<Vec<String>, StorageError> {
+    pub(crate) fn restore_warnings(
+        &self,
+        name: &DocumentName,
+        rules: &AccessRules,
+    ) -> Result<Vec<String>, StorageError> {
         let mut warnings = Vec::new();
-        self.warn_of_robots(name, text, &mut warnings)?;
+        self.warn_of_robots(name, rules, &mut warnings)?;
         if has_teams(name) {
             warnings.extend(self.contradiction());
         }
@@ -204,14 +213,18 @@ impl<'a> TeamReview<'a> {
     }
 
     /// Whoever writes the name of a robot may not know that owners have taken it.
-    fn warn_of_robots(&self, name: &DocumentName, text: &str, warnings: &mut Vec<String>) -> Result<(), StorageError> {
-        let Ok(rules) = AccessRules::parse(text) else { return Ok(()) };
+    fn warn_of_robots(
+        &self,
+        name: &DocumentName,
+        rules: &AccessRules,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), StorageError> {
         let former = text_in_force(self.registry, name)?.and_then(|text| AccessRules::parse(&text).ok());
         for subject in rules.subjects() {
             let robot = Actor::parse(subject).robot().and_then(|robot| self.robots.get(robot));
             let Some(team) = robot.and_then(|team| self.after.get(team)) else { continue };
             let is_outside = |rules: &AccessRules| rules.names_outside(subject, &team.paths);
-            if is_outside(&rules) && !former.as_ref().is_some_and(is_outside) {
+            if is_outside(rules) && !former.as_ref().is_some_and(is_outside) {
                 warnings.push(format!(
                     "{subject} belongs to the team {}, whose owners can use its rights. It never gets more than `manage`, and \
                      owns no team",
@@ -223,9 +236,9 @@ impl<'a> TeamReview<'a> {
     }
 
     /// The warning for a robot that leaves a team with a token that its owners know.
-    fn inherited_tokens(&self, name: &DocumentName, text: &str) -> Result<Option<String>, StorageError> {
+    fn inherited_tokens(&self, name: &DocumentName, new: &Robot) -> Result<Option<String>, StorageError> {
         let current = text_in_force(self.registry, name)?.unwrap_or_default();
-        let (Ok(new), Ok(former)) = (Robot::parse(text), Robot::parse(&current)) else { return Ok(None) };
+        let Ok(former) = Robot::parse(&current) else { return Ok(None) };
         let keeps_token = new.secrets().iter().any(|secret| former.secrets().contains(secret));
         Ok(match former.team {
             Some(team) if keeps_token && new.team.as_ref() != Some(&team) => Some(format!(
@@ -261,10 +274,11 @@ pub(crate) fn keep_teams(registry: &Registry, restored: &mut Vec<Document>) -> R
     let described =
         |team: Option<String>| team.map_or_else(|| "global".to_owned(), |team| format!("in the team {team}"));
     let mut kept = Vec::new();
-    for Document { name, text, .. } in restored.iter().filter(|document| document.name.kind() == DocumentKind::Robot) {
+    for Document { name, content, .. } in restored.iter().filter(|document| document.name.kind() == DocumentKind::Robot)
+    {
         let Some(current) = text_in_force(registry, name)? else { continue };
         let now = team_in(&current);
-        let then = team_in(text);
+        let then = content.team().map(str::to_owned);
         if now != then {
             let reason = format!(
                 "it stays as it is, because it is {} now, and was {} in the backup. To restore it, change its `team` with \

@@ -14,6 +14,7 @@ use super::protocol::EndedByOwners;
 use crate::documents::Document;
 use crate::documents::access::AccessRules;
 use crate::documents::account::{Robot, team_in};
+use crate::documents::content::DocumentContent;
 use crate::documents::in_force::InForce;
 use crate::documents::teams::{Paths, Teams};
 
@@ -52,7 +53,7 @@ impl OwnAccess {
 
     /// Why a robot of the other site must not be stored here; `None` if it may.
     pub(super) fn objection(&self, document: &Document) -> Result<Option<String>, StorageError> {
-        let Ok(robot) = Robot::parse(&document.text) else { return Ok(None) };
+        let DocumentContent::Robot(robot) = &document.content else { return Ok(None) };
         let Some(team) = robot.team.as_deref() else { return Ok(None) };
         if is_own_robot(&self.here, &self.copies, &document.name, Some(team))? {
             return Ok(Some(format!("this site has a robot with that name outside the team {team}")));

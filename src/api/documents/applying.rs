@@ -16,10 +16,10 @@ use super::copies::{CopyChanges, CopyHandling};
 use super::{ChangedDocument, DocumentResult, refused};
 use crate::api::{propose, require_level};
 use crate::documents::access_review::{AccessReview, ChangeAuthor};
+use crate::documents::content::DocumentContent;
 use crate::documents::delegation::{has_teams, is_retention};
-use crate::documents::follow::Follow;
 use crate::documents::in_force::DocumentError;
-use crate::documents::issuer::redirect_note_for;
+use crate::documents::issuer::login_note;
 use crate::documents::merge::{Merge, MergeError, Origin};
 use crate::documents::ownership::Ownership;
 use crate::documents::restoring::{beneath_git, keep_declared_secrets};
@@ -314,14 +314,14 @@ pub(super) async fn plan(
                 && matches!(document.name.kind(), DocumentKind::Access | DocumentKind::Robot)
             {
                 // A large backup arrives in several parts, so what these documents refer to may be in a later one.
-                if document.name.kind() == DocumentKind::Access {
-                    change.warnings.extend(teams.restore_warnings(&document.name, &document.text)?);
+                if let DocumentContent::Access(rules) = &document.content {
+                    change.warnings.extend(teams.restore_warnings(&document.name, rules)?);
                 }
             } else {
                 change.warnings.extend(defined.warnings(&document.references, &config.tls.names));
                 change.warnings.extend(document.references.folders(&registry)?);
                 change.warnings.extend(defined.unknown_hosts(&document.references, &config.tls.names, &registry)?);
-                change.warnings.extend(teams.warnings(&document.name, Some(&document.text))?);
+                change.warnings.extend(teams.warnings(&document.name, Some(&document.content))?);
             }
             change.warnings.append(&mut document.warnings);
             change.warnings.extend(filter_warning(&document, &registry, &in_force)?);
@@ -330,7 +330,9 @@ pub(super) async fn plan(
                 change.notes.push(WIDER_RETENTION.to_owned());
             }
             change.warnings.extend(about_secrets(&document.name));
-            change.notes.extend(redirect_note_for(document.name.kind(), &document.text, &members));
+            if let DocumentContent::Issuer(issuer) = &document.content {
+                change.notes.push(login_note(issuer, &members));
+            }
             if terms.is_dry_run && rewritten.contains(&document.name) {
                 change.text = Some(document.text.clone());
             }
@@ -368,9 +370,9 @@ fn add_consequences(
     put: &[Document],
     changes: &mut [ChangedDocument],
 ) -> Result<(), StorageError> {
-    let texts = BTreeMap::from_iter(put.iter().map(|document| (&document.name, document.text.as_str())));
+    let put = BTreeMap::from_iter(put.iter().map(|document| (&document.name, document)));
     for change in changes.iter_mut().filter(|change| change.result.is_made()) {
-        let found = review.consequences(&change.document, texts.get(&change.document).copied())?;
+        let found = review.consequences(&change.document, put.get(&change.document).copied())?;
         change.needs_confirmation = !found.warnings.is_empty();
         change.rights = found.rights;
         change.warnings.extend(found.warnings);
@@ -430,11 +432,11 @@ fn check_follows(registry: &Registry, documents: &[Document], deleted: &[Documen
     kept.retain(|it| !matches!(it.role, FollowRole::Released | FollowRole::Superseded { .. }));
     kept.retain(|it| !deleted.contains(&it.name) && documents.iter().all(|document| document.name != it.name));
     let mut scopes = Vec::from_iter(kept.into_iter().map(|it| (it.name, it.scope)));
-    for Document { name, text, .. } in documents
-        .iter()
-        .filter(|it| it.name.kind() == DocumentKind::Follow && leading.iter().all(|other| other.name != it.name))
+    for Document { name, content, .. } in
+        documents.iter().filter(|it| leading.iter().all(|other| other.name != it.name))
     {
-        let scope = Follow::parse(text).map_err(refused)?.scope;
+        let DocumentContent::Follow(follow) = content else { continue };
+        let scope = follow.scope.clone();
         if let Some((other, _)) = scopes.iter().find(|(_, other)| other.overlaps(&scope)) {
             return Err(refused(format_args!(
                 "{name}: repositories: {other} follows some of them already; narrow one of the two"

@@ -5,6 +5,7 @@ use flotilla_raft::{DocumentKind, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
 use crate::documents::Document;
+use crate::documents::content::DocumentContent;
 use crate::documents::hook::Hook;
 use crate::documents::in_force::InForce;
 
@@ -17,11 +18,8 @@ pub(crate) fn filter_warning(
     registry: &Registry,
     documents: &InForce,
 ) -> Result<Option<String>, StorageError> {
-    if document.name.kind() != DocumentKind::Hook {
-        return Ok(None);
-    }
-    let Ok(hook) = Hook::parse(&document.text) else { return Ok(None) };
-    mismatch(&hook, registry, documents)
+    let DocumentContent::Hook(hook) = &document.content else { return Ok(None) };
+    mismatch(hook, registry, documents)
 }
 
 /// Why no existing tag passes the filters of a hook; `None` if one does, or if there is none to compare. Does blocking I/O.

@@ -6,6 +6,7 @@ use flotilla_raft::DocumentKind;
 use reqwest::Url;
 
 use crate::documents::Document;
+use crate::documents::content::DocumentContent;
 use crate::documents::hook::{Destination, EventType, Hook, HookFormat};
 use crate::values::{text, url};
 
@@ -24,10 +25,7 @@ const HARBOR: &str = "format: this URL is for the requests of Harbor: set `forma
 /// The warnings about a document, if it is a hook. None repeats the URL, which may be a secret. Without `secrets_dir`, a
 /// URL in a file is unknown. Does blocking I/O.
 pub(crate) fn receiver_warnings(document: &Document, secrets_dir: Option<&Path>) -> Vec<String> {
-    if document.name.kind() != DocumentKind::Hook {
-        return Vec::new();
-    }
-    let Ok(hook) = Hook::parse(&document.text) else { return Vec::new() };
+    let DocumentContent::Hook(hook) = &document.content else { return Vec::new() };
     let url = match &hook.destination {
         Destination::Url(url) => Some(url.clone()),
         // A file that cannot be used has a warning of its own.

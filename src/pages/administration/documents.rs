@@ -8,7 +8,8 @@ use maud::{Markup, html};
 
 use super::{parameter, range, sentence, with_code};
 use crate::documents::account::is_account;
-use crate::documents::issuer::redirect_note_for;
+use crate::documents::content::DocumentContent;
+use crate::documents::issuer::login_note;
 use crate::documents::revocations::shown_text;
 use crate::documents::source::{source_in, without_source};
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -147,7 +148,10 @@ pub(super) async fn one(node: &Node, registry: Registry, name: &str, url: &str) 
 
     let now_ms = node.consensus.now_ms();
     let text = newest.text.as_deref();
-    let note = text.and_then(|text| redirect_note_for(name.kind(), text, &node.consensus.members()));
+    let note = match DocumentContent::granting(&name, text) {
+        DocumentContent::Issuer(issuer) => Some(login_note(&issuer, &node.consensus.members())),
+        _ => None,
+    };
     let crumbs = vec![
         ("Administration".to_owned(), "/ui/cluster".to_owned()),
         ("Documents".to_owned(), "/ui/rules#documents".to_owned()),

@@ -61,7 +61,7 @@ pub(super) async fn outdated_accounts(
         return Ok(found);
     }
     let restored = BTreeSet::from_iter(documents.iter().map(|document| &document.name));
-    let valid = documents.iter().filter_map(|document| secrets_in(&document.name, &document.text)).flatten();
+    let valid = documents.iter().filter_map(|document| document.content.secrets()).flatten();
     let valid = BTreeSet::from_iter(valid.map(|secret| secret.plain));
     let (DocumentVersions { revision, mut versions }, _) = node.get("/api/v1/documents").await?;
     versions.retain(|version| is_account(&version.document) && !restored.contains(&version.document));
@@ -120,7 +120,7 @@ fn keep_valid_secrets(accounts: &mut [EndedAccount], documents: &[Document]) {
     let disabled = BTreeSet::from_iter(accounts.iter().flat_map(|ended| ended.disabled.clone()));
     for ended in accounts {
         let Some(document) = documents.get(ended.account.as_str()) else { continue };
-        let mut secrets = secrets_in(&document.name, &document.text).unwrap_or_default();
+        let mut secrets = document.content.secrets().unwrap_or_default();
         secrets.retain(|secret| !disabled.contains(&secret.named.to_string()));
         let valid = secrets.iter().flat_map(|secret| [secret.plain.to_string(), secret.named.to_string()]);
         let valid = BTreeSet::from_iter(valid);

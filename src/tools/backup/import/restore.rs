@@ -30,6 +30,7 @@ use crate::tools::backup::cache_notes;
 use crate::tools::backup::layout::EVERYTHING;
 use crate::tools::backup::store::Archive;
 use crate::values::timestamp::to_second;
+use flotilla_raft::restore::BackupId;
 
 const PATH: &str = "/api/v1/restore";
 
@@ -131,9 +132,13 @@ impl Import {
         if !self.restore || self.unless_in_use || self.rehearsal || continues {
             return Ok(());
         }
-        let (ClusterStatus { cluster_id, .. }, _) = self.node.get("/api/v1/cluster").await?;
-        ensure!(!cluster_id.parse().is_ok_and(|cluster| export.id.is_of(&cluster)), OWN_BACKUP);
+        ensure!(!self.has_made(&export.id).await?, OWN_BACKUP);
         Ok(())
+    }
+
+    async fn has_made(&self, backup: &BackupId) -> anyhow::Result<bool> {
+        let (ClusterStatus { cluster_id, .. }, _) = self.node.get("/api/v1/cluster").await?;
+        Ok(cluster_id.parse().is_ok_and(|cluster| backup.is_of(&cluster)))
     }
 
     /// Checks that the plan can end the wait for a restore, and takes out what an incomplete one has already done.
@@ -233,7 +238,9 @@ impl Import {
                  repositories, import them with --repository (docs/backup.md)"
             );
             ensure!(!self.must_restore(), "this cluster is not new: check --url, or add --restore");
-            if last.is_some_and(|last| last.backup.is_none()) {
+            if self.has_made(&start.backup).await? {
+                complain("this cluster made the backup, so this is an ordinary import. A restore needs new volumes");
+            } else if last.is_some_and(|last| last.backup.is_none()) {
                 complain(
                     "this cluster is not new, so this is an ordinary import. If it replaces a lost one, use --restore",
                 );
