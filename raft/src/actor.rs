@@ -30,7 +30,7 @@ pub enum Actor<'a> {
     /// `serviceaccount:NAMESPACE/NAME`. In a rule, the name may be `*`.
     ServiceAccount(&'a str),
     /// `follow:NAME`, which copies the changes of another site.
-    Follower(&'a str),
+    Replica(&'a str),
     /// `upstream:REGISTRY`, which stores the images that a cache has fetched.
     Upstream(&'a str),
     /// The retention rules.
@@ -50,7 +50,7 @@ impl<'a> Actor<'a> {
             Some(("robot", name)) => Self::Robot(name),
             Some(("group", name)) => Self::Group(name),
             Some(("serviceaccount", name)) => Self::ServiceAccount(name),
-            Some(("follow", name)) => Self::Follower(name),
+            Some(("follow", name)) => Self::Replica(name),
             Some(("upstream", name)) => Self::Upstream(name),
             _ => match text {
                 ANONYMOUS => Self::Anonymous,
@@ -117,7 +117,7 @@ impl fmt::Display for Actor<'_> {
             Self::Robot(name) => write!(out, "robot:{name}"),
             Self::Group(name) => write!(out, "group:{name}"),
             Self::ServiceAccount(name) => write!(out, "serviceaccount:{name}"),
-            Self::Follower(name) => write!(out, "follow:{name}"),
+            Self::Replica(name) => write!(out, "follow:{name}"),
             Self::Upstream(name) => write!(out, "upstream:{name}"),
             Self::Retention => out.write_str("retention"),
             Self::Eviction => out.write_str("eviction"),
@@ -184,7 +184,7 @@ mod tests {
             ("robot:ci", Actor::Robot("ci")),
             ("group:admins", Actor::Group("admins")),
             ("serviceaccount:shop/*", Actor::ServiceAccount("shop/*")),
-            ("follow:main", Actor::Follower("main")),
+            ("follow:main", Actor::Replica("main")),
             ("upstream:localhost:5000", Actor::Upstream("localhost:5000")),
             ("retention", Actor::Retention),
             ("eviction", Actor::Eviction),

@@ -23,8 +23,7 @@ use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult, Do
 use crate::api::secret_files::SecretFiles;
 use crate::api::status::ClusterStatus;
 use crate::client::api::{self, NoAnswer, Node};
-use crate::client::documents::tell_warnings;
-use crate::client::documents::{reviving, text_at, texts_at};
+use crate::client::documents::{reviving, tell_warnings, text_at, texts_at};
 use crate::documents::account::is_account;
 use crate::documents::source::{DocumentSource, has_source, is_empty_list, listed, source_in, without_source};
 use crate::documents::{Document, combined, files, join, parse_stored, removals};

@@ -3,22 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use flotilla_storage::Digest;
-use reqwest::header::{ETAG, HeaderValue, IF_MATCH, IF_NONE_MATCH};
-use reqwest::{Method, RequestBuilder, Response, StatusCode};
+use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 
 use super::documents::{tell_changes, texts};
 use super::image_names;
-use super::options::Format;
-use super::options::{Consent, NoQuestion};
+use super::options::{Consent, Format, NoQuestion};
 use crate::access::audit::AuditRecord;
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
 use crate::api::documents::DocumentChanges;
-use crate::client::api::{self, Failure, Node};
-use crate::client::blocks::{read, update};
+use crate::client::api::{self, Node};
+use crate::client::blocks::update;
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
 use crate::documents::scanner::SCANNER;

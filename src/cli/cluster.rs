@@ -9,8 +9,7 @@ use reqwest::Method;
 
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
-use super::options::Query;
-use super::options::{Consent, NoQuestion};
+use super::options::{Consent, NoQuestion, Query};
 use super::reset_time::ResetTime;
 use super::status::Status;
 use crate::api::cluster::ConfirmedMove;

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use flotilla_raft::{DocumentKind, DocumentName};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
@@ -20,8 +19,7 @@ use crate::api::documents::{
 };
 use crate::api::follows::FollowList;
 use crate::client::api::{self, Node};
-use crate::client::documents::tell_warnings;
-use crate::client::documents::{reviving, text_at, texts_at};
+use crate::client::documents::{reviving, tell_warnings, text_at};
 use crate::documents::source::without_source;
 use crate::documents::{join, removals, yaml};
 use crate::terminal::output::{complain, say, say_document, say_empty, table, time};

@@ -6,11 +6,8 @@ use bytesize::ByteSize;
 use reqwest::Method;
 
 use super::image_names::{self, Digestible};
-use super::options::NoQuestion;
-use super::options::Query;
-use crate::api::gc::{
-    DeletionPause, DigestUse, GcCandidate, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused,
-};
+use super::options::{NoQuestion, Query};
+use crate::api::gc::{DigestUse, GcCandidate, GcPlan, GcReport, UntaggedDeleter, UntaggedImages, Unused};
 use crate::client::api;
 use crate::terminal::deletions::paused;
 use crate::terminal::input::success_if_complete;

@@ -4,8 +4,7 @@ use std::process::ExitCode;
 
 use reqwest::Method;
 
-use super::options::NoQuestion;
-use super::options::Query;
+use super::options::{NoQuestion, Query};
 use crate::api::hooks::{HookStatuses, HookTest, SkippedEvents};
 use crate::client::api;
 use crate::documents::account::is_name;

@@ -8,8 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use serde::{Deserialize, Serialize};
 
-use super::options::Format;
-use super::options::Query;
+use super::options::{Format, Query};
 use crate::api::account::Profile;
 use crate::client::api::{self, Node};
 use crate::client::password::{UserOption, ask};

@@ -8,8 +8,7 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::AtNextStart;
-use super::options::Format;
-use super::options::NoQuestion;
+use super::options::{Format, NoQuestion};
 use crate::api::nodes::Removed;
 use crate::api::status::{ClusterStatus, Verdict};
 use crate::client::api::{self, Node};

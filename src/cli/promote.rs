@@ -5,8 +5,7 @@ use std::process::ExitCode;
 use reqwest::Method;
 
 use super::image_names;
-use super::options::NoQuestion;
-use super::options::Query;
+use super::options::{NoQuestion, Query};
 use crate::api::promotions::{Promoted, PromotedImage, Promotion, Promotions};
 use crate::client::api;
 use crate::client::api::accepted;

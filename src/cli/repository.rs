@@ -12,8 +12,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::image_names::{self};
-use super::options::Consent;
-use super::options::Query;
+use super::options::{Consent, Query};
 use super::preview::warn_of_deletions;
 use super::{tag, undo, unused};
 use crate::api::follows::FollowList;

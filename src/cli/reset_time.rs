@@ -2,8 +2,7 @@
 
 use reqwest::Method;
 
-use super::options::Consent;
-use super::options::Query;
+use super::options::{Consent, Query};
 use crate::api::time::TimeReset;
 use crate::client::api::LONG_TIMEOUT;
 use crate::terminal::confirm;

@@ -4,20 +4,18 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
-use bytesize::ByteSize;
 use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, StatusCode};
 
-use super::options::NoQuestion;
-use super::options::Query;
+use super::options::{NoQuestion, Query};
 use super::teams::{self, TeamOwner};
-use crate::api::retention::{RetentionCoverage, RetentionPlan, RetentionReport};
+use crate::api::retention::{RetentionPlan, RetentionReport};
 use crate::client::api::{self, Node};
 use crate::documents::delegation::{has_teams, is_retention};
 use crate::documents::teams::{Paths, Teams};
 use crate::documents::{files, parse_stored};
 use crate::terminal::deletions::{plan, rest, tags_and_scans, why_tags_stay};
-use crate::terminal::output::{complain, counted, progress, say, table, time};
+use crate::terminal::output::{complain, counted, progress, say};
 use crate::values::text;
 
 const PLAN: &str = "/api/v1/retention/plan";

@@ -19,7 +19,6 @@ use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderValue, WARNING, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, ClientBuilder, Method, Request, RequestBuilder, Response, StatusCode, Url};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
@@ -29,10 +28,9 @@ use crate::http::freshness::STALE_WARNING;
 use crate::http::guard::{FLOTILLA_CLUSTER, FLOTILLA_NOT_READY};
 use crate::peers::secret;
 use crate::process::outgoing;
-use crate::terminal::output::{complain, say_answer};
+use crate::terminal::output::complain;
 use crate::values::pem::{self, Pem};
 use crate::values::timestamp::now;
-use crate::values::{path, url};
 use failure::UnusableSecret;
 
 pub(crate) use failure::{

@@ -35,7 +35,7 @@ pub(crate) async fn update(
 }
 
 /// A block and its `ETag`; `None` if it does not exist.
-pub(crate) async fn read(node: &Node, name: &str) -> Result<Option<(Block, HeaderValue)>, Failure> {
+async fn read(node: &Node, name: &str) -> Result<Option<(Block, HeaderValue)>, Failure> {
     let path = format!("/api/v1/documents/block/{name}");
     let answer = node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await;
     let answer = answer.map_err(Failure::Temporary)?;

@@ -446,7 +446,7 @@ fn is_subject(text: &str) -> bool {
             None => false,
         },
         Actor::Operator
-        | Actor::Follower(_)
+        | Actor::Replica(_)
         | Actor::Upstream(_)
         | Actor::Retention
         | Actor::Eviction

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_raft::rules::GlobMatcher;
-use flotilla_raft::{Actor, DocumentKind, Member};
+use flotilla_raft::{Actor, Member};
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -2,7 +2,6 @@
 
 use flotilla_raft::names::SCANS;
 use flotilla_raft::second_site::FollowScope;
-use flotilla_raft::secrets::SecretIndex as _;
 use flotilla_raft::{DocumentKind, DocumentName, Registry, Sharing};
 use flotilla_storage::StorageError;
 use flotilla_storage::planted::Bug;
@@ -111,7 +110,7 @@ impl Merge<'_> {
         let new = Revocations::parse(&text)?;
         let Some(old) = self.in_force.revocations(self.registry)? else { return Ok(text) };
         let merged = if !self.registry.has_adopted_accounts()? {
-            new.text_keeping(&old, self.now_ms)?
+            new.text_keeping(&old, self.now_ms).map_err(|error| InvalidDocument(format!("{error:#}")))?
         } else if new.adds_to(self.registry)? {
             // Apply adds it to the rows.
             None

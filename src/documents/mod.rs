@@ -138,6 +138,13 @@ pub(crate) struct Document {
     pub(crate) content: DocumentContent,
 }
 
+/// All other fields follow from the text.
+impl PartialEq for Document {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
 /// Why a document is invalid, with the place and a correction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

@@ -13,7 +13,7 @@ use super::offer::Offer;
 use super::protocol::EndedByOwners;
 use crate::documents::Document;
 use crate::documents::access::AccessRules;
-use crate::documents::account::{Robot, team_in};
+use crate::documents::account::team_in;
 use crate::documents::content::DocumentContent;
 use crate::documents::in_force::InForce;
 use crate::documents::teams::{Paths, Teams};

@@ -1,14 +1,10 @@
 //! `flotilla credential-provider`: the kubelet's plugin, with which pods log in as their ServiceAccounts.
 
-use std::io::{IsTerminal as _, stdin};
-use std::process::ExitCode;
-
 use anyhow::{Context as _, anyhow, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::terminal::output::say;
-use crate::values::{registry_host, syntax, text};
+use crate::values::{registry_host, syntax};
 
 /// The only version of the protocol that has tokens.
 pub(crate) const API_VERSION: &str = "credentialprovider.kubelet.k8s.io/v1";

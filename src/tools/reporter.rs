@@ -1,7 +1,6 @@
 //! The reporter: tells a registry what another Kubernetes cluster runs.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -9,15 +8,11 @@ use flotilla_raft::{ClusterFacts, ReportedImage};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use crate::client::api::{self, Node};
-use crate::documents::account::is_name;
 use crate::kubernetes::{ClusterListing, Kubernetes};
 use crate::process::backoff::Backoff;
 use crate::process::signals;
-use crate::registry::other_clusters::ReportingClusters;
 use crate::registry::other_clusters::protocol::{ClusterReport, ReportReceipt, ReportTicket, ReportTurn, UsedImage};
-use crate::terminal::output::{complain, progress, say_empty, table};
-use crate::values::path;
-use crate::values::text::bare;
+use crate::terminal::output::{complain, progress};
 
 /// The longest pause after a failure. Retention waits for half a minute.
 const PAUSE_MAX: Duration = Duration::from_secs(16);

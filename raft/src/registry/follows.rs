@@ -96,7 +96,7 @@ impl Registry {
 
     /// The last reports of this site's replicas, with their keys.
     pub fn followers(&self) -> Result<Vec<(String, ReplicaRecord)>, StorageError> {
-        let prefix = keys::follower("");
+        let prefix = keys::replica("");
         let mut found = Vec::new();
         self.each_row(&prefix, |key, stored| {
             if let Some(record) = self.scanned(key, stored)? {

@@ -162,7 +162,7 @@ impl Registry {
             self.verify_as::<Vec<Era>>(key, stored)
         } else if is(keys::disabled_secrets()) {
             self.verify_as::<Vec<Fingerprint>>(key, stored)
-        } else if key.starts_with(&keys::follower("")) {
+        } else if key.starts_with(&keys::replica("")) {
             self.verify_as::<ReplicaRecord>(key, stored)
         } else if key.starts_with(&keys::follow_missing("")) {
             self.verify_as::<MissingTags>(key, stored)

@@ -370,7 +370,7 @@ pub(crate) fn era_ended() -> Vec<u8> {
 }
 
 /// The row with the last report of a replica of this site.
-pub(crate) fn follower(follower: &str) -> Vec<u8> {
+pub(crate) fn replica(follower: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follower/", follower.as_bytes()])
 }
 

@@ -89,7 +89,7 @@ impl DatedTable {
         let all_of = |space: Keyspace| vec![space.prefix()];
         match self {
             Self::Reports => keys::report_heads(),
-            Self::Replicas => keys::follower(""),
+            Self::Replicas => keys::replica(""),
             Self::FollowLags => keys::follow_lag(""),
             Self::Deletions => keys::all_deleted(),
             Self::EarlierDeletions => keys::all_earlier_deletions(),

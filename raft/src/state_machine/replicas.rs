@@ -13,17 +13,17 @@ use crate::second_site::{ReplicaRecord, ReplicasAction};
 pub(super) fn change(state: &mut State<'_>, action: &ReplicasAction) -> Applied {
     match action {
         ReplicasAction::Report { key, follower, base, added, removed } => {
-            let stored: Option<ReplicaRecord> = state.get(&keys::follower(key))?;
+            let stored: Option<ReplicaRecord> = state.get(&keys::replica(key))?;
             if stored.map_or(0, |record| record.revision) != *base {
                 return Ok(Err(Refusal::FollowConflict("another report has arrived in the meantime".to_owned())));
             }
             change_images(state, key, added, removed)?;
             let record =
                 ReplicaRecord { follower: follower.clone(), revision: state.index(), time_ms: state.time_ms() };
-            state.replace(keys::follower(key), &record)?;
+            state.replace(keys::replica(key), &record)?;
         }
         ReplicasAction::Forget(key) => {
-            state.delete_long(keys::follower(key))?;
+            state.delete_long(keys::replica(key))?;
             if state.exists(&keys::replica_unsure(key))? {
                 state.delete(keys::replica_unsure(key));
             }

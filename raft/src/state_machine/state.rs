@@ -217,7 +217,7 @@ impl<'a> State<'a> {
 
     /// Records the next changes as copies that the document `follow` has made.
     pub(super) fn copy_from(&mut self, origin: &CopyOrigin, follow: &DocumentName) {
-        let follower = Actor::Follower(follow.name()).to_string();
+        let follower = Actor::Replica(follow.name()).to_string();
         self.actor = match &origin.actor {
             Some(original) => actor::copied(original, &follower),
             None => follower,

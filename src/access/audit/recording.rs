@@ -172,8 +172,8 @@ impl AuditLog {
 /// Caches are left out, and so are the images of a followed site. Its documents are not: they also reach the site that leads.
 fn is_left_out(actor: &str, command: &Command) -> bool {
     match (Actor::parse(actor), command) {
-        (Actor::Follower(_), Command::Follow(follow)) => !matches!(follow.action, FollowAction::Documents { .. }),
-        (actor, _) => matches!(actor, Actor::Upstream(_) | Actor::Eviction | Actor::Follower(_)),
+        (Actor::Replica(_), Command::Follow(follow)) => !matches!(follow.action, FollowAction::Documents { .. }),
+        (actor, _) => matches!(actor, Actor::Upstream(_) | Actor::Eviction | Actor::Replica(_)),
     }
 }
 

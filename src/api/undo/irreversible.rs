@@ -25,7 +25,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) async fn add_to(report: &mut UndoReport, node: &Node, teams: Option<&Teams>, incident: &Incident) {
     let account = incident.actor.as_deref().unwrap_or_default();
     if node.audit.is_none()
-        || matches!(Actor::parse(account), Actor::Retention | Actor::Upstream(_) | Actor::Follower(_))
+        || matches!(Actor::parse(account), Actor::Retention | Actor::Upstream(_) | Actor::Replica(_))
     {
         return;
     }

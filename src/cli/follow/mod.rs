@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use reqwest::Method;
 
-use super::options::Query;
-use super::options::{Consent, NoQuestion};
+use super::options::{Consent, NoQuestion, Query};
 use crate::api::follows::FollowList;
 use crate::client::api::{self, Failure};
 use crate::registry::other_clusters::ReportingClusters;

@@ -10,13 +10,11 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use reqwest::{Method, RequestBuilder};
 
-use super::block;
 use super::documents::tell_changes;
-use super::options::Consent;
-use super::options::Format;
-use super::options::Query;
+use super::options::{Consent, Format, Query};
 use crate::api::undo::UndoRequest;
 use crate::client::api::{self, Failure, Node};
+use crate::client::blocks;
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::registry::undo::{PushedKind, Reversal, UndoReport};
 use crate::terminal::confirm;
@@ -184,7 +182,7 @@ impl Undo {
         let all = Vec::from_iter(digests.iter().flat_map(Digest::to_key));
         block.name = format!("undo-{:.12}", Digest::of(flotilla_storage::Algorithm::Sha256, &all).hex().to_string());
         let text = |current: Option<Block>| current.is_none().then(|| block.text());
-        match api::with_retries(async || block::update(&self.node, &block.name, "", &text).await).await? {
+        match api::with_retries(async || blocks::update(&self.node, &block.name, "", &text).await).await? {
             Some(response) => tell_changes(&response.json().await?),
             None => Ok(()),
         }

@@ -1,7 +1,7 @@
 //! Compares the filters of a hook with the tags that exist. A hook that never gets an event never fails, so nothing else would
 //! show a mistake in them.
 
-use flotilla_raft::{DocumentKind, Registry, RepositoryName};
+use flotilla_raft::{Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
 use crate::documents::Document;

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use flotilla_raft::DocumentKind;
 use reqwest::Url;
 
 use crate::documents::Document;
@@ -36,7 +35,7 @@ pub(crate) fn receiver_warnings(document: &Document, secrets_dir: Option<&Path>)
             content.and_then(|content| url::receiver(content.trim()).ok())
         }
     };
-    warnings(&hook, url.as_ref()).into_iter().map(str::to_owned).collect()
+    warnings(hook, url.as_ref()).into_iter().map(str::to_owned).collect()
 }
 
 fn warnings(hook: &Hook, url: Option<&Url>) -> Vec<&'static str> {

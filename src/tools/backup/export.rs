@@ -31,10 +31,8 @@ use crate::client::documents;
 use crate::documents::block::Block;
 use crate::documents::revocations::NO_REVOCATIONS;
 use crate::second_site::saved::SiteRoles;
-use crate::terminal::input;
 use crate::terminal::input::success_if_complete;
-use crate::terminal::output::say_json;
-use crate::terminal::output::{complain, counted, say};
+use crate::terminal::output::{complain, counted, say, say_json};
 use crate::values::timestamp::{now, rfc3339};
 use images::{ALL, Contents, Listing, ManifestTarget};
 

@@ -12,8 +12,7 @@ use super::catalog::{Catalog, choices};
 use super::holdings::Holdings;
 use super::layout::INDEX;
 use super::store::Archive;
-use crate::terminal::output::say_json;
-use crate::terminal::output::{complain, counted, say};
+use crate::terminal::output::{complain, counted, say, say_json};
 use crate::terminal::progress::{Amount, ProgressBar};
 
 /// How many blobs are read at a time.

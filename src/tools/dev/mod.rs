@@ -14,9 +14,9 @@ mod process;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::action::NodeAction;

@@ -30,7 +30,6 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::kubernetes::mirrors::MirrorObjects;
 use crate::terminal::output::{complain_of, counted, say, say_lines};
-use crate::values::{registry_host, text, url};
 use containerd::Containerd;
 use effect::Effect;
 use evidence::Evidence;

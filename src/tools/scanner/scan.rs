@@ -15,7 +15,7 @@ use crate::registry::image::{Artifact, Descriptor, Manifest, Platform};
 use crate::registry::oci::manifest_document::FOREIGN_LAYERS;
 use crate::trust::scanning::protocol::{ScanJob, ScanOrder};
 use crate::trust::scanning::summary::{CompressedReport, ScanHead, ScanOutcome, ScanSummary};
-use crate::values::{duration, size, timestamp};
+use crate::values::timestamp;
 
 /// A larger image leaves the quick lane to others.
 const LARGE_BYTES: u64 = 500 << 20;
@@ -118,7 +118,7 @@ impl ScanAttempt<'_> {
         manifest: &Manifest,
         oldest_ms: u64,
     ) -> anyhow::Result<(TrivyFindings, Vec<u8>)> {
-        let ScanOptions { trivy, max_time, max_size } = self.options;
+        let ScanOptions { socket, max_time, max_size } = self.options;
         let unfinished = |reason: String| Ok((TrivyFindings::unfinished(reason), Vec::new()));
         // Runtimes accept more than they should, so whatever has a file system goes to Trivy.
         let may_run = Artifact::of(manifest) == Artifact::Image || manifest.has_file_system_layer();
@@ -138,7 +138,7 @@ impl ScanAttempt<'_> {
         }
         let request =
             TrivyRequest::Scan { media_type: media_type.to_owned(), database_ms: self.database_ms, oldest_ms };
-        let mut frames = Frames::ask(&socket, &request).await?;
+        let mut frames = Frames::ask(socket, &request).await?;
         let sent = tokio::time::timeout(*max_time, async {
             frames.send(body).await?;
             for blob in manifest.blobs() {

@@ -13,7 +13,6 @@ use tokio::net::UnixStream;
 
 use crate::trust::scanning::findings::DatedFinding;
 use crate::trust::scanning::summary::ScanOutcome;
-use crate::values::path;
 
 /// The largest frame, in bytes.
 pub(super) const FRAME_MAX: usize = 16 << 20;

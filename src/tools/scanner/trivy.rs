@@ -33,7 +33,6 @@ use crate::process::signals;
 use crate::terminal::output::{complain, complain_of, progress};
 use crate::trust::scanning::findings;
 use crate::trust::scanning::summary::ScanOutcome;
-use crate::values::path;
 
 /// The most connections at a time. A scanner needs three.
 const CONNECTIONS_MAX: usize = 8;

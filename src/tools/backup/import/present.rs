@@ -12,8 +12,7 @@ use reqwest::Method;
 
 use super::options::Import;
 use super::provider::Provider;
-use crate::api::images::ListedContent;
-use crate::api::images::{ImageManifest, SizedBlob};
+use crate::api::images::{ImageManifest, ListedContent, SizedBlob};
 use crate::api::status::ClusterStatus;
 use crate::client::api;
 use crate::node::health::members::Blobs;
