@@ -504,7 +504,7 @@ pub(super) async fn show_changes_after(preview: &ShownPreview, answer: Response,
 
 /// Prints changes for people.
 pub(super) fn tell_changes(
-    DocumentChanges { changes, unconfirmed, unconfirmed_replicas }: &DocumentChanges,
+    DocumentChanges { changes, unconfirmed, unconfirmed_followers }: &DocumentChanges,
 ) -> anyhow::Result<()> {
     for change @ ChangedDocument { document, revision, result, .. } in changes {
         tell_warnings(change);
@@ -518,7 +518,7 @@ pub(super) fn tell_changes(
         say(format_args!("{document} {result} (revision {revision})"));
         tell_notes(change);
     }
-    for follower in unconfirmed_replicas {
+    for follower in unconfirmed_followers {
         complain(format_args!(
             "warning: not confirmed by the follower {}, which last asked at {}. It acts as before until it catches up",
             follower.name(),

@@ -99,8 +99,10 @@ impl Merge<'_> {
 
     /// Another site can only widen a block of this one. A person can also narrow it.
     fn block(&self, name: &DocumentName, text: String, origin: Origin) -> Result<Option<String>, MergeError> {
-        let only_widens = matches!(origin, Origin::OtherSite | Origin::Primary { is_newer: false });
-        let Some(own) = text_in_force(self.registry, name)?.filter(|_| only_widens) else { return Ok(Some(text)) };
+        if !matches!(origin, Origin::OtherSite | Origin::Primary { is_newer: false }) {
+            return Ok(Some(text));
+        }
+        let Some(own) = text_in_force(self.registry, name)? else { return Ok(Some(text)) };
         let mut block = Block::parse(&own)?;
         Ok(if block.widen(&Block::parse(&text)?) { Some(block.text()) } else { None })
     }

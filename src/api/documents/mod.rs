@@ -105,12 +105,12 @@ pub(crate) struct DocumentChanges {
     pub(crate) unconfirmed: Vec<String>,
     /// If a block is among them: the sites that follow this one, and have not confirmed the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) unconfirmed_replicas: Vec<FollowerStatus>,
+    pub(crate) unconfirmed_followers: Vec<FollowerStatus>,
 }
 
 impl DocumentChanges {
     fn of(changes: Vec<ChangedDocument>) -> Self {
-        Self { changes, unconfirmed: Vec::new(), unconfirmed_replicas: Vec::new() }
+        Self { changes, unconfirmed: Vec::new(), unconfirmed_followers: Vec::new() }
     }
 
     /// The newest revision among the changes.
@@ -544,7 +544,7 @@ async fn concluded(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedD
         response.unconfirmed = node.consensus.wait_applied_everywhere(response.revision()).await;
         // A block that was skipped, or only planned, has no revision of its own.
         let made = last_block.min(node.consensus.registry().kind_revision(DocumentKind::Block).unwrap_or(last_block));
-        response.unconfirmed_replicas =
+        response.unconfirmed_followers =
             node.maintenance.followers().await_blocks(made, REPLICAS_WITHIN).await.unwrap_or_default();
     }
     response

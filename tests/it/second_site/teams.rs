@@ -162,7 +162,7 @@ fn an_owner_creates_robots_and_rules_only_at_the_site_that_leads() -> Result<()>
         let rule = "{kind: access, name: pay, rules: [{who: ['user:lead'], may: push, repositories: ['pay/**']}]}";
         for document in [robot("web.ci", Some("pay"), "2"), rule.to_owned()] {
             let said = want(&lead_here, Method::PUT, "/api/v1/documents", &[], document, &[403]).await?.text();
-            ensure!(said.contains("create robots and access rules there"), "{said}");
+            ensure!(said.contains("create robots, access rules and retention rules there"), "{said}");
         }
 
         // This is what an import does at a site that has already got its `follow` document from Git.
