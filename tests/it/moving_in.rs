@@ -7,12 +7,13 @@ use anyhow::{Result, ensure};
 use chaos_tests::client::{Method, Way};
 use chaos_tests::cluster::Options;
 use chaos_tests::distribution::Distribution;
-use chaos_tests::image::Image;
+use chaos_tests::fixture::add;
+use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::tools;
 use serde_json::{Value, json};
 
-use crate::fixture::{flotilla, on_cluster_with, tags_of, want};
-use crate::stand_in::{on_registries, status};
+use crate::fixture::{SOON, command, flotilla, on_cluster_with, succeeds, tags_of, want};
+use crate::stand_in::{on_registries, on_registries_with, status};
 
 /// From the oldest to the newest.
 const COMMITS: [&str; 5] = ["f3c9", "b7e1", "e002", "0a4d", "c155"];
@@ -37,8 +38,12 @@ fn harbor_is_listed_by_its_own_api() -> Result<()> {
             origin.client().push(repository, tag.unwrap_or(&image.digest), &image, Way::Put).await
         };
         let pinned = push("pay/team/api", None).await?;
-        let unlisted = push("web/app", Some("v1")).await?;
-        push("web/app", Some("vulnerable")).await?;
+        push("web/hidden", Some("v1")).await?;
+        push("web/app", Some("only-upstream")).await?;
+        push("hub/library/nginx", Some("v1")).await?;
+        let vulnerable =
+            json!({"digest": push("web/app", Some("vulnerable")).await?.digest, "tags": [{"name": "vulnerable"}]});
+        let old = json!({"digest": push("web/app", Some("old")).await?.digest, "tags": [{"name": "old"}]});
         let mut artifacts = Vec::new();
         for (day, tag) in (1..).zip(COMMITS) {
             let tags = [json!({"name": tag, "push_time": format!("2024-05-0{day}T10:00:00.123Z")})];
@@ -48,9 +53,16 @@ fn harbor_is_listed_by_its_own_api() -> Result<()> {
         proxy.now(move |request| match request.uri().path().trim_start_matches("/api/v2.0") {
             "/ping" => Some(HttpResponse::Ok().body("Pong")),
             "/projects" if !request.headers().contains_key("authorization") => page(request, &[]),
-            "/projects" => page(request, &["empty", "web", "pay"].map(|name| json!({"name": name}))),
+            "/projects" => {
+                let projects = [("empty", None), ("web", Some(0)), ("hub", Some(3)), ("pay", None)];
+                page(request, &projects.map(|(name, upstream)| json!({"name": name, "registry_id": upstream})))
+            }
+            "/projects/web/repositories/app/artifacts" => page(request, &[vulnerable.clone(), old.clone()]),
+            path if path.starts_with("/v2/web/app/manifests/") && !path.ends_with("vulnerable") => Some(
+                HttpResponse::Ok().content_type("application/vnd.docker.distribution.manifest.v1+prettyjws").body("{}"),
+            ),
             "/projects/empty/repositories" => page(request, &[]),
-            "/projects/web/repositories" => page(request, &[json!({"name": "web/app"})]),
+            "/projects/web/repositories" => page(request, &[json!({"name": "web/app"}), json!({"name": "web/hidden"})]),
             "/projects/pay/repositories" => page(request, &[json!({"name": "pay/team/api"})]),
             "/projects/pay/repositories/team%252Fapi/artifacts" => {
                 let response = page(request, &artifacts);
@@ -60,7 +72,7 @@ fn harbor_is_listed_by_its_own_api() -> Result<()> {
                 }
                 response
             }
-            "/projects/web/repositories/app/artifacts" | "/v2/_catalog" => status(403),
+            "/projects/web/repositories/hidden/artifacts" | "/v2/_catalog" => status(403),
             "/v2/web/app/manifests/vulnerable" => status(412),
             _ => None,
         });
@@ -72,15 +84,73 @@ fn harbor_is_listed_by_its_own_api() -> Result<()> {
         let (done, said) =
             flotilla(&["import", &proxy.url, "--credentials", &file.to_string_lossy(), "--url", &cluster.node(0).url])
                 .await?;
-        for words in
-            ["web/app: the list of its images", "web/app:vulnerable was not", "3 tags, and 1 image", &pinned.digest]
-        {
+        for words in [
+            "web/hidden: the list of its images",
+            "hub is left out",
+            "schema 1",
+            "web/app:vulnerable was not",
+            "3 tags, and 1 image",
+            &pinned.digest,
+        ] {
             ensure!(!done && said.contains(words), "{words}: {said}");
         }
         want(&client, Method::POST, "/api/v1/retention/run", &[], "", &[200]).await?;
         ensure!(tags_of(&client, "pay/team/api").await? == COMMITS[3..]);
         client.verify(&pinned).await?;
-        client.verify(&unlisted).await?;
+        ensure!(!said.contains("only-upstream") && !said.contains("nginx"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_migration_and_a_restore_send_each_layer_once_and_a_second_run_sends_none() -> Result<()> {
+    const BASE_BYTES: usize = 1 << 20;
+    on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let base = random_bytes(&mut rand::rng(), BASE_BYTES);
+        let mut pushed = Vec::new();
+        for number in 0..12 {
+            let image = Image::of_layers(vec![base.clone(), random_bytes(&mut rand::rng(), 100)]);
+            let repository = format!("team/app-{}", number % 3);
+            pushed.push(origin.client().push(&repository, &format!("v{number}"), &image, Way::Put).await?);
+        }
+        let archive = origin.folder().join("archive").display().to_string();
+        succeeds(origin, &["export", "--everything", &archive]).await?;
+
+        for (source, option, said) in [(&proxy.url, "--yes", "12 tags"), (&archive, "--restore", "restore is complete")]
+        {
+            cluster.node(0).kill();
+            cluster.node(0).wipe()?;
+            cluster.node(0).restart()?;
+            cluster.wait_ready(SOON).await?;
+            let token = add(cluster, &["robot", "add", "ci", "--group", "admins"]).await?;
+            let login = format!("ci:{token}");
+            let output = succeeds(cluster, &["import", source, option, "--user", &login]).await?;
+            ensure!(output.contains(said), "{output}");
+            succeeds(cluster, &["import", source, "--yes", "--user", &login]).await?;
+            let received = cluster.metric(cluster.node(0), "flotilla_http_received_bytes_total").await? as usize;
+            ensure!(received / BASE_BYTES == 1, "{source}: the node has received {received} bytes");
+            for image in &pushed {
+                cluster.client().logged_in("ci", &token).verify(image).await?;
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_manifest_does_not_get_a_layer_that_only_another_repository_of_the_source_has() -> Result<()> {
+    on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let layer = random_bytes(&mut rand::rng(), 1000);
+        for repository in ["private", "public"] {
+            origin.client().push(repository, "v1", &Image::of_layers(vec![layer.clone()]), Way::Put).await?;
+        }
+        let path = format!("/v2/public/blobs/{}", sha256(&layer));
+        let withheld = path.clone();
+        proxy.now(move |request| if request.path() == withheld { status(404) } else { None });
+        let token = add(cluster, &["robot", "add", "ci", "--group", "admins"]).await?;
+        let (done, said) = command(cluster, &["import", &proxy.url, "--user", &format!("ci:{token}")]).await?;
+        ensure!(!done && said.contains("public:v1"), "{said}");
+        cluster.client().logged_in("ci", &token).get(&path).await?.expect(&[404])?;
         Ok(())
     })
 }

@@ -92,7 +92,13 @@ impl RemoteRepository<'_> {
     pub(crate) async fn manifest(&self, reference: &Reference) -> Result<RemoteManifest, RemoteError> {
         let answer = self.send(self.request(Method::GET), &format!("manifests/{reference}")).await?;
         let wanted = digest_of(reference, &answer);
-        let media_type = header(&answer, CONTENT_TYPE);
+        let media_type: Option<String> = header(&answer, CONTENT_TYPE);
+        // The digest of such a manifest leaves out its signatures, so it would look damaged.
+        if media_type.as_ref().is_some_and(|kind| kind.starts_with("application/vnd.docker.distribution.manifest.v1+"))
+        {
+            let reason = "it is in docker's schema 1, which Flotilla does not store: convert it with `skopeo copy`";
+            return Err(RemoteError::invalid(reason.to_owned()));
+        }
         let body = read(answer, self.upstream, self.manifest_max).await?;
         let digest = Digest::of(wanted.map_or(Algorithm::Sha256, |wanted| wanted.algorithm()), &body);
         let wrong = |what: &str| RemoteError::invalid(format!("{} sent {what}", self.upstream.registry()));

@@ -155,7 +155,7 @@ impl Catalog {
             branch.is_none_or(|branch| branch == id.branch) && revision.is_none_or(|revision| revision == id.revision)
         };
         let found = if branch.is_none() && revision.is_none() { self.tips() } else { self.newest(is_wanted) };
-        let list = format!("`flotilla export list {archive}` prints all");
+        let list = format!("`flotilla export list {}` prints all", archive.argument());
         let chosen = match (found.as_slice(), branch, revision) {
             ([only], ..) => *only,
             ([], _, Some(revision)) => bail!("{archive} has no export of revision {revision}; {list}"),

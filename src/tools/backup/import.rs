@@ -1,5 +1,6 @@
 //! `flotilla import`: pushes the images of an archive or of another registry.
 
+mod blobs;
 mod copying;
 mod dates;
 mod deleted;

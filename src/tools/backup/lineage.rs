@@ -155,8 +155,10 @@ impl Branch {
         if let Some(ExportSummary { id, .. }) = forgotten.filter(|export| !ancestors.contains(&export.id)) {
             complain(format_args!(
                 "warning: this cluster has gone back in time: it lacks changes that its export of revision {} has. Those exports \
-                 stay, and `flotilla import --restore --branch={} {archive}` brings their images back",
-                id.revision, id.branch
+                 stay, and `flotilla import --restore --branch={} {}` brings their images back",
+                id.revision,
+                id.branch,
+                archive.argument()
             ));
         }
         let is_taken = newest.iter().any(|export| export.id.branch == cluster);

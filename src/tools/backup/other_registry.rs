@@ -129,11 +129,14 @@ impl OtherRegistry {
         *self.manifests.lock() = indexes;
         let mut contents = RemoteContents { is_harbor: self.is_harbor().await, ..RemoteContents::default() };
         let repositories = self.repositories(pattern, contents.is_harbor).await?;
-        contents.repositories = repositories.iter().filter_map(|name| name.parse().ok()).collect();
-        let tags = stream::iter(repositories).map(|name| self.tags(name)).buffer_unordered(LOOKUPS);
-        contents.tags = tags.flat_map(stream::iter).collect().await;
+        let parsed = |name: &String| self.missing.or_note(name, name.parse::<RepositoryName>().map_err(Into::into));
+        contents.repositories = repositories.iter().filter_map(parsed).collect();
         if contents.is_harbor {
+            // In a proxy cache project, the usual list has all tags of the upstream.
             self.add_artifacts(&mut contents).await;
+        } else {
+            let tags = stream::iter(contents.repositories.clone()).map(|name| self.tags(name));
+            contents.tags = tags.buffer_unordered(LOOKUPS).flat_map(stream::iter).collect().await;
         }
         Ok(contents)
     }
@@ -181,10 +184,7 @@ impl OtherRegistry {
     }
 
     /// The tags of a repository, as far as they can be listed and imported.
-    async fn tags(&self, name: String) -> Vec<(RepositoryName, Tag)> {
-        let Some(repository) = self.missing.or_note(&name, name.parse::<RepositoryName>().map_err(Into::into)) else {
-            return Vec::new();
-        };
+    async fn tags(&self, repository: RepositoryName) -> Vec<(RepositoryName, Tag)> {
         let (mut tags, listed) =
             self.list(TAGS_MAX, async |list| self.remote(&repository).tags(true, list).await).await;
         let listed = self.judged(Some(&repository), listed).await.context("cannot list the tags");
@@ -268,6 +268,12 @@ impl OtherRegistry {
             self.manifests.lock().insert(*digest, body.clone());
         }
         Ok(body)
+    }
+
+    /// Whether a repository has a blob.
+    pub(super) async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
+        let found = self.with_retries(async || self.remote(repository).find_blob(digest).await).await;
+        Ok(optional(self.judged(Some(repository), found).await)?.is_some())
     }
 
     /// The bytes of a blob; `None` if the registry does not have it. The registry here compares them with the digest.

@@ -1,6 +1,7 @@
 //! Where an archive is stored: a directory or an S3 bucket. It is an OCI image layout, which other tools can read, with
 //! one index for each export.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::fmt;
@@ -20,18 +21,24 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{
-    ClientConfigKey, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload, RetryConfig,
+    ClientConfigKey, GetOptions, GetRange, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload,
+    RetryConfig,
 };
 use serde::Serialize;
+use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
+use tokio_util::io::ReaderStream;
 
 use super::layout::{CHECKSUM, INDEX, Index};
 use crate::client::api::Failure;
 use crate::process::outgoing;
-use crate::values::url;
+use crate::values::{escape, url};
 
 /// Blobs up to this size, in bytes, are written in one request, and larger ones in parts of at least this size.
 const PART_BYTES: u64 = 8 << 20;
+
+/// How many bytes of a file are read at a time.
+const PIECE_BYTES: u64 = 1 << 20;
 
 /// S3 accepts no more parts of one object.
 const PARTS_MAX: u64 = 10_000;
@@ -135,6 +142,11 @@ impl Archive {
             std::fs::create_dir_all(FilePath::new(name)).with_context(|| format!("cannot create {name}"))?;
         }
         Self::open(name)
+    }
+
+    /// Its name as an argument of a suggested command.
+    pub(super) fn argument(&self) -> Cow<'_, str> {
+        escape::argument(&self.name)
     }
 
     /// Lists the objects in a folder.
@@ -331,7 +343,17 @@ impl Reading {
         let size_bytes = found.meta.size;
         let e_tag = found.meta.e_tag.clone();
         let store = store.clone();
-        let rest = found.into_stream();
+        let rest = match found.payload {
+            // `object_store` would switch threads for each 8 KiB.
+            GetResultPayload::File(file, _) => {
+                let pieces =
+                    ReaderStream::with_capacity(File::from_std(file), size_bytes.clamp(1, PIECE_BYTES) as usize);
+                pieces
+                    .map_err(|error| object_store::Error::Generic { store: "directory", source: error.into() })
+                    .boxed()
+            }
+            GetResultPayload::Stream(pieces) => pieces,
+        };
         Ok(Self { store, path, size_bytes, e_tag, rest, position: 0, interrupted_at: None })
     }
 

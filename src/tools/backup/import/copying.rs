@@ -1,8 +1,6 @@
-//! Pushes the manifests and blobs of an import.
+//! Pushes the images of an import, each manifest after its parts.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -10,17 +8,16 @@ use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use flotilla_storage::planted::Bug;
 use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, future, stream};
 use parking_lot::Mutex;
-use reqwest::header::{CONTENT_TYPE, LOCATION};
-use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
-use tokio::sync::watch;
-use tokio::time::timeout;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, RequestBuilder, Response};
 
+use super::blobs::PushedBlob;
 use super::options::Import;
 use super::present::Present;
 use super::provider::Provider;
-use super::source::{ImportSource, PUSHES, RestoredExport, Unavailable, WantedImage, name_of};
+use super::source::{ImportSource, PUSHES, RestoredExport, TRANSFERS, Unavailable, WantedImage, name_of};
 use crate::cache::client::RemoteReferrer;
 use crate::client::api::{self, Failure, GaveUp};
 use crate::registry::image::{Descent, Manifest, is_index};
@@ -30,22 +27,6 @@ use crate::terminal::progress::ProgressBar;
 use crate::tools::backup::inventory::{ImageKey, Parts};
 use crate::tools::backup::layout::{Descriptor, Destination};
 use crate::tools::backup::other_registry::REFERRERS_MAX;
-
-/// How long an upload may neither send a piece nor get its response.
-const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(120);
-
-/// How long an upload may take while it makes progress.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-
-/// What became of a blob.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum PushedBlob {
-    Uploaded,
-    /// The registry had it.
-    Present,
-    /// Neither the registry nor the source has it.
-    Nowhere,
-}
 
 impl Import {
     /// Copies images, unless the registry has them. Returns those that are complete.
@@ -69,7 +50,6 @@ impl Import {
             let is_first = !outcomes.lock().contains_key(&key);
             if is_first {
                 outcomes.lock().insert(key.clone(), Ok(()));
-                let _turn = source.pushes.acquire().await;
                 source.media_types.lock().insert(image.digest, image.media_type.clone());
                 let name = name_of(&key, &Vec::from_iter(to.tag.as_ref().map(Tag::as_str)));
                 let copied = match source.missing.check_end() {
@@ -139,8 +119,10 @@ impl Import {
             subjects.push(subject);
         }
         let mut known: HashSet<Digest> = subjects.iter().copied().collect();
-        while let Some(subject) = subjects.pop() {
-            for RemoteReferrer { digest, media_type } in other.referrers(repository, &subject, name).await? {
+        while !subjects.is_empty() {
+            let lists = stream::iter(std::mem::take(&mut subjects));
+            let lists = lists.map(async |subject| other.referrers(repository, &subject, name).await);
+            for RemoteReferrer { digest, media_type } in lists.buffered(PUSHES).try_concat().await? {
                 if !known.insert(digest) {
                     continue;
                 }
@@ -175,28 +157,32 @@ impl Import {
                 }
                 bail!("neither {} nor the registry has the manifest {digest} of {repository}: import an earlier export first", source.provider);
             }
+            let turn = source.pushes.acquire().await;
+            source.missing.check_end()?;
             let manifest = source.provider.manifest(&repository, &digest).await?;
             let parts = Parts::parse(&digest, source.media_type(&digest).as_deref(), &manifest)?;
             let document = &parts.document;
             let absent = source.absent(&key, &parts);
 
-            // Some registries allow images with missing parts. The one here decides for itself.
-            let mut lacking = None;
-            for child in document.manifests.iter().filter(|child| !absent.contains(*child)) {
-                let is_here = registry.manifests.lock().contains(&(repository.clone(), *child));
-                if !is_here && source.provider.has(&repository, child).await? {
-                    self.push(source, registry, repository.clone(), *child).await?;
-                } else if !registry.lists(&(repository.clone(), *child)) {
-                    lacking = Some(*child);
-                }
+            // Its platforms need turns of their own.
+            if !document.manifests.is_empty() {
+                drop(turn);
             }
-            let mut was_needed = !registry.suspect.contains(&key);
+
+            // Some registries allow images with missing parts. The one here decides for itself.
+            let children = stream::iter(document.manifests.iter().filter(|child| !absent.contains(*child)));
+            let children = children.map(|child| self.push_child(source, registry, &repository, *child));
+            let lacking_children: Vec<_> = children.buffered(PUSHES).try_collect().await?;
+            let mut lacking = lacking_children.into_iter().flatten().last();
+
             let blobs = document.blobs.iter().chain(&document.either).chain(&document.mentions);
-            for blob in blobs.filter(|blob| !absent.contains(*blob)) {
-                let pushed = self.push_blob(source, &repository, blob).await?;
+            let blobs = stream::iter(blobs.filter(|blob| !absent.contains(*blob)));
+            let blobs = blobs.map(|blob| self.push_blob(source, &repository, blob).map_ok(|pushed| (*blob, pushed)));
+            let mut was_needed = !registry.suspect.contains(&key);
+            for (blob, pushed) in blobs.buffer_unordered(TRANSFERS).try_collect::<Vec<_>>().await? {
                 was_needed |= pushed == PushedBlob::Uploaded;
-                if pushed == PushedBlob::Nowhere && !document.mentions.contains(blob) && !registry.lists(&(repository.clone(), *blob)) {
-                    lacking = Some(*blob);
+                if pushed == PushedBlob::Nowhere && !document.mentions.contains(&blob) && !registry.lists(&(repository.clone(), blob)) {
+                    lacking = Some(blob);
                 }
             }
 
@@ -218,7 +204,7 @@ impl Import {
                 && source.export.is_some()
             {
                 source.missing.note_incomplete(name_of(&key, &[]), &source.provider, &lacking);
-registry.incomplete.lock().insert(repository.clone());
+                registry.incomplete.lock().insert(repository.clone());
             }
             if is_fetched {
                 registry.fetched.lock().insert(key.clone());
@@ -230,6 +216,22 @@ registry.incomplete.lock().insert(repository.clone());
             Ok(())
         }
         .boxed_local()
+    }
+
+    /// Pushes a manifest that an index names. Returns its digest if neither the source nor the registry has it.
+    async fn push_child(
+        &self,
+        source: &ImportSource,
+        registry: &Present,
+        repository: &RepositoryName,
+        child: Digest,
+    ) -> anyhow::Result<Option<Digest>> {
+        let key = (repository.clone(), child);
+        let is_here = registry.manifests.lock().contains(&key);
+        if !is_here && source.provider.has(repository, &child).await? {
+            self.push(source, registry, repository.clone(), child).await?;
+        }
+        Ok(if registry.lists(&key) { None } else { Some(child) })
     }
 
     pub(super) async fn put_manifest(
@@ -268,66 +270,4 @@ registry.incomplete.lock().insert(repository.clone());
             refused => refused,
         })
     }
-
-    /// Uploads a blob, unless the registry has it. Does nothing if the source does not have it either: the registry decides
-    /// whether it accepts the manifest without it.
-    pub(super) async fn push_blob(
-        &self,
-        source: &ImportSource,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> anyhow::Result<PushedBlob> {
-        let start = source.path(format!("/v2/{repository}/blobs/uploads/?mount={digest}"), source.terms(None));
-        api::with_retries(async || {
-            let started = self.request(Method::POST, &start, |request| request).await?;
-            if started.status() == StatusCode::CREATED {
-                return Ok(PushedBlob::Present);
-            }
-            let location = location(&started).map_err(Failure::Final)?;
-            let Some(bytes) = source.provider.blob(repository, digest).await? else {
-                let cancelled =
-                    self.node.open(Method::DELETE, &location, |request| request.timeout(api::RETRY_TIMEOUT)).await;
-                return cancelled.map(|_| PushedBlob::Nowhere).map_err(Failure::Temporary);
-            };
-            let interrupted = Arc::new(Mutex::new(None));
-            let noted = interrupted.clone();
-            let bytes = bytes.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
-            let (sent, mut progress) = watch::channel(());
-            let sender = sent.clone();
-            let bytes = bytes.inspect_ok(move |_| sender.send_replace(()));
-            let separator = if location.contains('?') { '&' } else { '?' };
-            let upload = source.path(format!("{location}{separator}digest={digest}"), source.terms(None));
-            let put = self.request(Method::PUT, &upload, |request| {
-                request
-                    .header(CONTENT_TYPE, "application/octet-stream")
-                    .body(Body::wrap_stream(bytes))
-                    .timeout(UPLOAD_TIMEOUT)
-            });
-            // `sent` keeps the channel open after the last piece.
-            let silence = async { while timeout(UPLOAD_SILENCE_MAX, progress.changed()).await.is_ok() {} };
-            let put = tokio::select! {
-                put = put => put.map(|_| PushedBlob::Uploaded),
-                () = silence => Err(Failure::Temporary(anyhow!("the upload of {digest} makes no progress"))),
-            };
-            // Then the error of the upload would blame the wrong side.
-            match interrupted.lock().take() {
-                Some(reason) => Err(Failure::Temporary(anyhow!("{} interrupted {digest}: {reason}", source.provider))),
-                None => put,
-            }
-        })
-        .await
-        .map_err(|error| match &source.provider {
-            Provider::Archive(archive, _) if format!("{error:#}").contains("DIGEST_INVALID") => anyhow!(
-                "the blob {digest} in {archive} is damaged; `flotilla export verify {archive}` finds all that are"
-            ),
-            _ => error.context(format!("cannot push the blob {digest} to {repository}")),
-        })
-    }
-}
-
-/// The path for the rest of an upload.
-fn location(started: &Response) -> anyhow::Result<String> {
-    let location = started.headers().get(LOCATION).and_then(|location| location.to_str().ok());
-    let url = started.url().join(location.context("the node did not say where to upload")?)?;
-    Ok(url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path())))
 }

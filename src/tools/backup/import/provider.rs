@@ -29,6 +29,14 @@ impl Provider {
         }
     }
 
+    /// Whether it has a blob for this repository.
+    pub(super) async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
+        match self {
+            Self::Archive(_, blobs) => Ok(blobs.contains(digest)),
+            Self::Registry(registry) => registry.has_blob(repository, digest).await,
+        }
+    }
+
     /// Whether it should have a blob.
     pub(super) fn may_have(&self, digest: &Digest) -> bool {
         match self {

@@ -8,7 +8,7 @@ use flotilla_storage::Digest;
 use futures::{StreamExt as _, stream};
 use reqwest::{Method, StatusCode};
 
-use super::copying::PushedBlob;
+use super::blobs::PushedBlob;
 use super::options::Import;
 use super::provider::Provider;
 use super::source::{ImportSource, PUSHES, Unavailable, name_of};

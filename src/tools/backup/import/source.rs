@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Instant;
 
 use flotilla_raft::restore::BackupId;
 use flotilla_raft::{CacheNotes, RepositoryName};
@@ -22,8 +24,22 @@ use crate::values::timestamp::now;
 /// For each tag and its image in some exports, the revisions of the first and the last one that has it.
 pub(super) type EarlierTags = HashMap<(String, Digest), RangeInclusive<u64>>;
 
-/// How many images are pushed at a time.
+/// How many images are pushed at a time. With more, a source's limit on pulls could be used up before any is complete.
 pub(super) const PUSHES: usize = 8;
+
+/// How many blobs are pushed at a time.
+pub(super) const TRANSFERS: usize = 16;
+
+/// What an import has done about a blob.
+#[derive(Default)]
+pub(super) enum BlobState {
+    #[default]
+    Untried,
+    /// The repository that was last known to have it.
+    Held { by: RepositoryName, at: Instant },
+    /// The first attempt has failed. The others do not wait for each other, because each may take a minute to fail.
+    Failed,
+}
 
 /// A tag or manifest to import. A tag of another registry has no descriptor until it is looked up.
 pub(super) type WantedImage = (Destination, Option<Descriptor>);
@@ -48,6 +64,9 @@ pub(super) struct ImportSource {
     pub(super) earlier: OnceCell<EarlierTags>,
     /// Limits the pushes of all repositories together.
     pub(super) pushes: Semaphore,
+    /// Limits the transfers of blobs in the same way.
+    pub(super) transfers: Semaphore,
+    pub(super) blobs: Mutex<HashMap<Digest, Arc<tokio::sync::Mutex<BlobState>>>>,
 }
 
 /// An export that is restored.
@@ -102,6 +121,8 @@ impl ImportSource {
             is_repair: false,
             earlier: OnceCell::new(),
             pushes: Semaphore::new(PUSHES),
+            transfers: Semaphore::new(TRANSFERS),
+            blobs: Mutex::default(),
         }
     }
 

@@ -29,6 +29,8 @@ const PROBE_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Deserialize)]
 struct NamedItem {
     name: String,
+    /// The upstream of a proxy cache project; missing or 0 for others.
+    registry_id: Option<i64>,
 }
 
 #[derive(Deserialize)]
@@ -75,10 +77,11 @@ impl OtherRegistry {
         answer.unwrap_or(false)
     }
 
-    /// At least the repositories whose names begin with `prefix`; `None` if no project can be listed.
+    /// At least the repositories whose names begin with `prefix`, without proxy caches that it does not name; `None` if no project can be listed.
     pub(super) async fn harbor_repositories(&self, prefix: &str) -> Option<Vec<String>> {
         let by_name = |item: &NamedItem| item.name.clone();
         let mut projects = Vec::new();
+        let mut has_caches = false;
         if let Some((project, _)) = prefix.split_once('/') {
             projects.push(project.to_owned());
         } else {
@@ -89,7 +92,16 @@ impl OtherRegistry {
                 "note: Harbor shows {} {to_whom}. Only its administrators see all",
                 counted(all.len(), "project")
             ));
-            projects.extend(all.into_keys().filter(|name| name.starts_with(prefix)));
+            for NamedItem { name, registry_id } in all.into_values().filter(|item| item.name.starts_with(prefix)) {
+                if registry_id.is_some_and(|id| id > 0) {
+                    complain(format_args!(
+                        "note: {name} is left out, because it is a proxy cache. To copy it, use --repository '{name}/**'"
+                    ));
+                    has_caches = true;
+                } else {
+                    projects.push(name);
+                }
+            }
         }
         let lists = stream::iter(projects).map(async |project| {
             let path = format!("projects/{project}/repositories?");
@@ -97,10 +109,10 @@ impl OtherRegistry {
         });
         let names: Vec<String> =
             lists.buffer_unordered(LOOKUPS).flat_map(|list| stream::iter(list.into_keys())).collect().await;
-        if names.is_empty() { None } else { Some(names) }
+        if names.is_empty() && !has_caches { None } else { Some(names) }
     }
 
-    /// Adds what only Harbor's API lists, and remembers the times of pushes.
+    /// Adds the tags and the images without one, and remembers the times of pushes.
     pub(super) async fn add_artifacts(&self, contents: &mut RemoteContents) {
         let lists = stream::iter(&contents.repositories).map(async |repository| {
             let (project, name) = repository.as_str().split_once('/')?;
@@ -109,7 +121,7 @@ impl OtherRegistry {
                 "projects/{project}/repositories/{}/artifacts?with_tag=true&with_accessory=true&",
                 name.replace('/', "%252F")
             );
-            let what = format!("{repository}: the list of its images without a tag");
+            let what = format!("{repository}: the list of its images");
             Some((
                 repository,
                 self.harbor_list(&what, &path, repository.as_str(), |item: &HarborArtifact| item.digest).await,
@@ -126,8 +138,10 @@ impl OtherRegistry {
                     contents.untagged.insert((repository.clone(), digest));
                 }
                 for listed in tags.into_iter().flatten() {
-                    // The list of tags has reported an invalid name.
-                    let Ok(tag) = listed.name.parse::<Tag>() else { continue };
+                    let tag = listed.name.parse::<Tag>().map_err(Into::into);
+                    let Some(tag) = self.missing.or_note(format_args!("{repository}:{}", listed.name), tag) else {
+                        continue;
+                    };
                     contents.tags.insert((repository.clone(), tag.clone()));
                     if let Some(time) = listed.push_time.iter().chain(&push_time).find_map(|time| plausible_date(time))
                     {
