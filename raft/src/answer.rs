@@ -5,6 +5,7 @@
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
+use crate::document_kind::DocumentKind;
 use crate::member::NodeId;
 use crate::names::{DocumentName, RepositoryName, Tag};
 
@@ -218,8 +219,8 @@ pub enum Refusal {
     ReferrerNotKept,
     /// The document is a copy of a document at another site. From level 8 on.
     #[error(
-        "{name} is a copy, because this site follows another one ({follow}): change it there. To revoke the password or the tokens \
-         of an account here, delete it"
+        "{name} is a copy, because this site follows another one ({follow}): change it there{}",
+        if matches!(name.kind(), DocumentKind::User | DocumentKind::Robot) { ". To revoke its password or tokens here, delete it" } else { "" }
     )]
     DocumentCopied {
         /// The copied document.

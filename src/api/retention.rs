@@ -57,6 +57,9 @@ pub(crate) struct RetentionPlan {
     /// The Kubernetes clusters that do not report. No tag or image is deleted until they do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) silent_clusters: Vec<String>,
+    /// The teams in whose paths nothing is deleted until an administrator confirms their rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) paused_teams: Vec<String>,
     /// What the rules apply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) coverage: Option<RetentionCoverage>,
@@ -230,6 +233,9 @@ async fn plan_of(
     if within.is_some() && !silent_clusters.is_empty() {
         silent_clusters = vec![UNNAMED_CLUSTER.to_owned()];
     }
+    let is_visible = |paths: &Paths| within.is_none_or(|within| paths.iter().any(|path| within.covers(path)));
+    let paused_teams =
+        Vec::from_iter(rules.paused.iter().filter(|team| is_visible(&team.paths)).map(|team| team.name.clone()));
     let coverage = Some(coverage_of(node, rules).await?);
     let tags = expired.tags.into_iter().map(|one| RetentionTag {
         repository: one.repository.into(),
@@ -260,6 +266,7 @@ async fn plan_of(
         scans_total: scans.manifests.len() as u64,
         has_unread_scans: scans.is_incomplete,
         silent_clusters,
+        paused_teams,
         coverage,
         pause: deletion_pause(node)?,
     })

@@ -364,7 +364,10 @@ async fn source_documents(
 
 /// Lists all offered documents with their digests, but without their texts. Does blocking I/O.
 fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
-    let keys = offer.scanner_keys()?;
+    let mut keys = offer.scanner_keys()?;
+    if offer.level < level::ONE_WRITER {
+        keys.drop_imported();
+    }
     let digests = offer.digests()?;
     let mut retention = digests.clone();
     retention.retain(|name, _| name.kind() == DocumentKind::Retention);
@@ -437,7 +440,7 @@ async fn source_former(
 /// For a replica that has taken over: stops pushes to the repositories that it has followed, until an administrator runs
 /// `flotilla follow take-over` here. Each account can do this once.
 #[cfg_attr(test, utoipa::path(
-    params(ReplicaQuery, ("number" = u32, Query, description = "The number of the replica's take-over")),
+    params(ReplicaQuery, ("number" = u64, Query, description = "The number of the replica's take-over")),
     responses(
         (status = 204, description = "Pushes have stopped"),
         (status = 409, description = "A `follow` document decides this, or an administrator has overruled this account"),
@@ -446,10 +449,9 @@ async fn source_former(
 #[post("/api/v1/source/take-over")]
 async fn give_way(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let ReplicaRequest { offer, asked } = check_request(&node, &request).await?;
-    // With a larger number, no later take-over might be able to exceed it.
-    let number = query(&request, "number").and_then(|number| number.parse::<u32>().ok());
+    let number = query(&request, "number").and_then(|number| number.parse().ok());
     let lead = Lead {
-        number: number.ok_or_else(|| refused("number must be that of a take-over"))?.into(),
+        number: number.ok_or_else(|| refused("number must be that of a take-over"))?,
         is_take_over: true,
         time_ms: node.consensus.now_ms(),
         site: asked.follower,

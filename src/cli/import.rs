@@ -15,7 +15,7 @@ use crate::tools::backup::Import;
 ///
 /// Only what is missing is pushed, so an interrupted import continues. A tag that exists is only changed if it points
 /// at an image from an earlier export in the archive, and was not rolled back. All others are reported as conflicts, and the exit status is 1.
-/// Nothing is deleted. Before it brings back deleted images or replaces access rules, it names them, and asks.
+/// Nothing is deleted. Before it brings back deleted images or replaces documents, it names them, and asks.
 ///
 /// Example: `flotilla import /mnt/backup`
 #[derive(Debug, clap::Args)]

@@ -46,7 +46,7 @@ pub(super) enum Retention {
     /// Example: `flotilla retention confirm payments`
     Confirm {
         /// The team that `flotilla status` names
-        #[arg(value_parser = |team: &str| DocumentName::new(DocumentKind::Retention, team))]
+        #[arg(value_parser = |team: &str| DocumentName::new(DocumentKind::Retention, team.trim_start_matches("retention/")))]
         team: DocumentName,
 
         #[command(flatten)]

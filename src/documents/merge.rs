@@ -9,6 +9,7 @@ use flotilla_storage::planted::Bug;
 use super::block::Block;
 use super::delegation::is_retention;
 use super::in_force::InForce;
+use super::retention_copy::CopyReach;
 use super::revocations::Revocations;
 use super::scanner::ScannerKeys;
 use super::source::text_in_force;
@@ -92,9 +93,20 @@ impl Merge<'_> {
                 }
                 Ok(Some(retention_copy::copy(&text, own.as_deref(), is_newer, self.followed)))
             }
-            _ if is_retention(name) && !origin.is_backup() => Ok(Some(retention_copy::as_own(&text))),
+            _ if is_retention(name) && !origin.is_backup() => self.own_retention(name, &text).map(Some),
             _ => Ok(Some(text)),
         }
+    }
+
+    /// A new version does not end a pause, because it may come from an owner or from Git.
+    fn own_retention(&self, name: &DocumentName, text: &str) -> Result<String, MergeError> {
+        let reach = text_in_force(self.registry, name)?.and_then(|own| CopyReach::in_text(&own));
+        Ok(match reach {
+            Some(reach) if self.in_force.paused_retention(self.registry)?.iter().any(|team| team == name.name()) => {
+                reach.added_to(text)
+            }
+            _ => retention_copy::as_own(text),
+        })
     }
 
     /// Another site can only widen a block of this one. A person can also narrow it.
@@ -148,7 +160,9 @@ impl Merge<'_> {
                            use `flotilla edit scanner`";
             warnings.push(warning.to_owned());
         }
-        if new.signers.keys().chain(own.signers.keys()).any(|key| !keys.signers.contains_key(key)) {
+        if !origin.is_backup()
+            && new.signers.keys().chain(own.signers.keys()).any(|key| !keys.signers.contains_key(key))
+        {
             warnings.push(
                 "a key that is removed from former_keys is revoked for good, and its scans do not count".to_owned(),
             );

@@ -15,7 +15,7 @@ use super::delegation::{self, Delegation, Part};
 use super::retention_copy::CopyReach;
 #[cfg(test)]
 use super::stand_ins;
-use super::teams::{Paths, Teams};
+use super::teams::{Paths, Team, Teams};
 use super::{InvalidDocument, check_time, yaml};
 use crate::values::patterns::{self, Names, compile_pattern};
 use crate::values::syntax::{or_empty, present};
@@ -177,7 +177,7 @@ pub(crate) struct RetentionRules {
     /// If the document is a copy from another site: the repositories for which it may delete.
     copy: Option<CopyReach>,
     /// The teams whose copies wait for an administrator. Their paths are in `except`.
-    pub(crate) paused: Vec<String>,
+    pub(crate) paused: Vec<Team>,
     /// Tags that were imported after this time, in milliseconds since the Unix epoch, are left alone.
     imports_until_ms: Option<u64>,
 }
@@ -246,7 +246,7 @@ impl RetentionRules {
             let patterns = document.patterns();
             let in_paths = patterns.iter().map(|(_, pattern)| pattern.as_str()).filter(|it| team.paths.covers(it));
             if copy.as_ref().is_some_and(|reach| !reach.allows(in_paths)) {
-                merged.paused.push(team.name.clone());
+                merged.paused.push(team.clone());
                 team.paths.iter().for_each(|path| merged.except.insert(path));
                 extra.extend(team.paths.patterns().iter().map(|pattern| Retained::full_history(pattern)));
                 continue;
@@ -315,7 +315,7 @@ impl RetentionRules {
     }
 
     /// The patterns for repositories, each after its place.
-    pub(super) fn patterns(&self) -> Vec<(String, String)> {
+    pub(crate) fn patterns(&self) -> Vec<(String, String)> {
         let rules = Vec::from_iter(self.space.retained.iter().map(|rule| rule.pattern().to_owned()));
         let rules = super::numbered("rules", &rules, |pattern| pattern);
         let scans = Vec::from_iter(self.scans.iter().flatten().map(|(pattern, _)| pattern.as_str().to_owned()));

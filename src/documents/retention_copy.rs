@@ -8,46 +8,58 @@ use super::source::without_source;
 const COMMENT: &str = "# flotilla: copied from another site for ";
 
 /// Stands in place of the repositories if the copy has replaced different rules of this site.
-const UNCONFIRMED: &str = "(unconfirmed)";
+const UNCONFIRMED: &str = "no repository until it is confirmed";
 
 /// Stands in place of the repositories once an administrator of this site has accepted the team's rules.
-const EVERYWHERE: &str = "**";
+const CONFIRMED: &str = "all paths of its team";
 
 /// For which repositories a copy may delete.
-#[derive(Debug, Clone)]
-pub(crate) struct CopyReach(FollowScope);
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CopyReach {
+    Unconfirmed,
+    /// Those that were followed when it was copied.
+    Followed(FollowScope),
+    Confirmed,
+}
 
 impl CopyReach {
     /// The reach of a document; `None` if it is this site's own.
     pub(crate) fn in_text(text: &str) -> Option<Self> {
-        let patterns = text.lines().find_map(|line| line.strip_prefix(COMMENT))?;
-        Some(Self(FollowScope(patterns.split(',').map(|pattern| pattern.trim().to_owned()).collect())))
+        Some(match text.lines().find_map(|line| line.strip_prefix(COMMENT))?.trim() {
+            UNCONFIRMED => Self::Unconfirmed,
+            CONFIRMED => Self::Confirmed,
+            patterns => Self::Followed(FollowScope(patterns.split(',').map(|one| one.trim().to_owned()).collect())),
+        })
     }
 
     /// Whether a copy with these patterns may take effect.
     pub(crate) fn allows<'a>(&self, mut patterns: impl Iterator<Item = &'a str>) -> bool {
-        !self.is(UNCONFIRMED) && patterns.all(|pattern| self.0.covers(pattern))
+        match self {
+            Self::Unconfirmed => false,
+            Self::Followed(scope) => patterns.all(|pattern| scope.covers(pattern)),
+            Self::Confirmed => true,
+        }
     }
 
-    fn is(&self, word: &str) -> bool {
-        self.0.0 == [word]
+    /// A document with the comment for this reach.
+    pub(crate) fn added_to(&self, text: &str) -> String {
+        let reach = match self {
+            Self::Unconfirmed => UNCONFIRMED.to_owned(),
+            Self::Followed(scope) => scope.0.join(","),
+            Self::Confirmed => CONFIRMED.to_owned(),
+        };
+        format!("{}\n{COMMENT}{reach}\n", as_own(text).trim_end())
     }
 }
 
 /// The text to store for the primary's version. `own` is the version here, which `is_outdated` if the primary has had it.
 pub(super) fn copy(text: &str, own: Option<&str>, is_outdated: bool, followed: &FollowScope) -> String {
     let reach = match own.map(|own| (own, CopyReach::in_text(own))) {
-        Some((_, Some(reach))) if reach.is(UNCONFIRMED) || reach.is(EVERYWHERE) => reach.0.0.join(","),
-        Some((_, Some(_))) | None => followed.0.join(","),
-        Some((own, None)) if is_outdated || bare(own) == bare(text) => EVERYWHERE.to_owned(),
-        Some((_, None)) => UNCONFIRMED.to_owned(),
+        Some((_, Some(reach @ (CopyReach::Unconfirmed | CopyReach::Confirmed)))) => reach,
+        Some((own, None)) if !is_outdated && bare(own) != bare(text) => CopyReach::Unconfirmed,
+        _ => CopyReach::Followed(followed.clone()),
     };
-    with_reach(text, &reach)
-}
-
-/// The text of a copy that an administrator has confirmed.
-pub(crate) fn confirmed(text: &str) -> String {
-    with_reach(text, EVERYWHERE)
+    reach.added_to(text)
 }
 
 /// A document without the comments that say where it comes from.
@@ -58,8 +70,4 @@ pub(crate) fn bare(text: &str) -> String {
 /// The text of a document that somebody applies at this site, even if it began as a copy.
 pub(super) fn as_own(text: &str) -> String {
     text.split_inclusive('\n').filter(|line| !line.starts_with(COMMENT)).collect()
-}
-
-fn with_reach(text: &str, reach: &str) -> String {
-    format!("{}\n{COMMENT}{reach}\n", as_own(text).trim_end())
 }

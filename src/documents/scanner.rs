@@ -56,11 +56,11 @@ pub(super) struct ScannerDocument {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     retired_only_here: BTreeSet<Digest>,
-    /// Left by an upgrade: the fingerprints of keys that keep working here, although another site has retired them.
+    /// The fingerprints of keys that keep working here, although another site has retired them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     retired_elsewhere: BTreeSet<Digest>,
-    /// Left by an upgrade: the fingerprints of keys that still count here, although another site has revoked them.
+    /// The fingerprints of keys that still count here, although another site has revoked them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     revoked_elsewhere: BTreeSet<Digest>,
@@ -83,7 +83,7 @@ pub(crate) struct ScannerKeys {
     pub(crate) login: Option<ScannerLogin>,
     /// Whether the login was lost without a decision at this site.
     pub(crate) awaits_key: bool,
-    exceptions: UpgradeExceptions,
+    exceptions: KeyDifferences,
 }
 
 /// The key with which this site's scanner logs in.
@@ -95,15 +95,16 @@ pub(crate) struct ScannerLogin {
     pub(crate) hash: [u8; 32],
 }
 
-/// The keys about which two sites of release 0.17 disagreed. They keep working where they did. Nothing is added.
+/// The keys about which two sites disagree: since release 0.17, or because they do not share their accounts. They keep
+/// working where they did.
 #[derive(Debug, Clone, Default)]
-struct UpgradeExceptions {
+struct KeyDifferences {
     retired_only_here: BTreeSet<Digest>,
     retired_elsewhere: BTreeSet<Digest>,
     revoked_elsewhere: BTreeSet<Digest>,
 }
 
-/// The fingerprints of a site's scanner keys, without which a site of the previous release ignores the keys.
+/// The fingerprints of a site's scanner keys.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default)]
@@ -131,7 +132,7 @@ impl ScannerKeys {
         }
         let ScannerDocument { retired, revoked, awaits_key, .. } = document;
         let ScannerDocument { retired_only_here, retired_elsewhere, revoked_elsewhere, .. } = document;
-        let exceptions = UpgradeExceptions { retired_only_here, retired_elsewhere, revoked_elsewhere };
+        let exceptions = KeyDifferences { retired_only_here, retired_elsewhere, revoked_elsewhere };
         let mut keys = Self { retired, revoked, awaits_key, exceptions, ..Self::default() };
         for (number, pem) in document.former_keys.iter().enumerate() {
             let key = keys.trust(pem).map_err(|reason| InvalidDocument(format!("former_keys[{number}]: {reason}")))?;
@@ -150,7 +151,7 @@ impl ScannerKeys {
 
     /// The text to store, in the form that all nodes understand at a level.
     pub(crate) fn text(&self, level: u32) -> Result<String, InvalidDocument> {
-        let UpgradeExceptions { retired_only_here, retired_elsewhere, revoked_elsewhere } = self.exceptions.clone();
+        let KeyDifferences { retired_only_here, retired_elsewhere, revoked_elsewhere } = self.exceptions.clone();
         let mut document = ScannerDocument {
             kind: DocumentKind::Scanner.to_string(),
             login: self.login.map(|login| hex::encode(login.hash)),
@@ -211,18 +212,40 @@ impl ScannerKeys {
         self.has_revoked(key) || self.retired.contains(&key)
     }
 
-    /// Whether the current key can log in, although another site had retired or revoked it before the upgrade.
+    /// Whether the current key can log in, although another site has retired or revoked it.
     pub(crate) fn is_current_retired_elsewhere(&self) -> bool {
-        let UpgradeExceptions { retired_elsewhere, revoked_elsewhere, .. } = &self.exceptions;
+        let KeyDifferences { retired_elsewhere, revoked_elsewhere, .. } = &self.exceptions;
         self.current().is_some_and(|key| retired_elsewhere.contains(&key) || revoked_elsewhere.contains(&key))
     }
 
-    /// Whether the scans of a key count, although another site had revoked it before the upgrade.
+    /// Whether the scans of a key count, although another site has revoked it.
     pub(crate) fn trusts_key_revoked_elsewhere(&self) -> bool {
         self.signers.keys().any(|key| self.exceptions.revoked_elsewhere.contains(key))
     }
 
-    /// What a site of the previous release needs to know about the keys.
+    /// Notes the keys that work here although another site has retired or revoked them, so that `flotilla status` warns.
+    /// Returns whether any is new.
+    pub(crate) fn note_differences(&mut self, other: &KeyFingerprints) -> bool {
+        let mut is_new = false;
+        if let Some(key) = self.current()
+            && other.retired.contains(&key)
+        {
+            is_new |= self.exceptions.retired_elsewhere.insert(key);
+        }
+        for key in other.revoked.iter().filter(|key| self.signers.contains_key(key)) {
+            is_new |= self.exceptions.revoked_elsewhere.insert(*key);
+        }
+        is_new
+    }
+
+    /// Leaves out the keys that are only trusted, which a site of the previous release would take for retired ones.
+    pub(crate) fn drop_imported(&mut self) {
+        let imported = self.imported();
+        self.signers.retain(|key, _| !imported.contains(key));
+        self.written.retain(|(key, _)| !imported.contains(key));
+    }
+
+    /// What any site that follows this one may know about the keys.
     pub(crate) fn fingerprints(&self) -> KeyFingerprints {
         let Self { retired, revoked, .. } = self.clone();
         KeyFingerprints { current: self.current(), imported: self.imported(), retired, revoked }
@@ -265,7 +288,10 @@ impl ScannerKeys {
     /// Adds the keys that another site has retired or revoked and, if that site `is_trusted`, those that it trusts.
     pub(super) fn add_site(&mut self, other: &Self, is_trusted: bool) {
         let mut taken = if is_trusted { other.clone() } else { Self::default() };
-        taken.retired = &(&other.retired - &other.exceptions.retired_only_here) - &self.exceptions.retired_elsewhere;
+        let retired = &other.retired - &other.exceptions.retired_only_here;
+        // The sites now agree about these.
+        self.exceptions.retired_only_here.retain(|key| !other.retired.contains(key));
+        taken.retired = &retired - &self.exceptions.retired_elsewhere;
         taken.revoked = &other.revoked - &self.exceptions.revoked_elsewhere;
         if Bug::IgnoreRetiredKeys.is_planted() {
             taken.retired.clear();
@@ -290,7 +316,7 @@ impl ScannerKeys {
         }
         self.signers.retain(|key, _| !self.revoked.contains(key));
         self.written.retain(|(key, _)| !self.revoked.contains(key));
-        let UpgradeExceptions { retired_only_here, retired_elsewhere, revoked_elsewhere } = &mut self.exceptions;
+        let KeyDifferences { retired_only_here, retired_elsewhere, revoked_elsewhere } = &mut self.exceptions;
         for keys in [&mut self.retired, retired_only_here, retired_elsewhere, revoked_elsewhere] {
             keys.retain(|key| !self.revoked.contains(key));
         }

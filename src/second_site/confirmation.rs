@@ -6,7 +6,8 @@ use flotilla_raft::{DocumentCondition, DocumentName, WholeState as _};
 
 use super::SecondSites;
 use super::error::FollowError;
-use crate::documents::{self, account_changes, parse_stored, retention_copy};
+use crate::documents::retention_copy::CopyReach;
+use crate::documents::{self, account_changes, parse_stored};
 use crate::http::error::{Code, HttpError};
 use crate::process::blocking::blocking;
 
@@ -30,9 +31,11 @@ impl SecondSites {
             let registry = site.consensus.registry();
             let in_force = site.maintenance.documents();
             let stored = registry.document_at(&name, u64::MAX)?;
-            let is_paused = in_force.paused_retention(registry)?.iter().any(|team| team == name.name());
-            let Some((revision, version)) = stored.filter(|_| is_paused) else { return anyhow::Ok(None) };
-            let put = parse_stored(&retention_copy::confirmed(&version.text.unwrap_or_default()))?;
+            if !in_force.paused_retention(registry)?.iter().any(|team| team == name.name()) {
+                return anyhow::Ok(None);
+            }
+            let Some((revision, version)) = stored else { return Ok(None) };
+            let put = parse_stored(&CopyReach::Confirmed.added_to(&version.text.unwrap_or_default()))?;
             let space = in_force.space_change(registry, &put, &[])?;
             let batch = documents::batch(put, Vec::new(), Some(DocumentCondition::At(revision)), space);
             let record = site.copies()?.get(&name).map(|follow| registry.follow(follow)).transpose()?;

@@ -21,13 +21,14 @@ use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
 use super::protocol::{SourceDocuments, SourceEnded, TEXTS_MAX};
+use super::team_retention::TeamRetention;
 use super::team_robots::{OwnAccess, SparedRobots, spare_own_tokens};
 use crate::documents::block::Block;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::merge::{Merge, Origin};
 use crate::documents::parts::in_changes;
 use crate::documents::revocations::{NO_REVOCATIONS, revocations_name};
-use crate::documents::{self, Document, account_changes, readable};
+use crate::documents::{self, Document, account_changes, parse_stored, readable};
 use crate::process::blocking::blocking;
 
 /// The most documents that one log entry writes or deletes. Apply looks at all accounts for each entry, so thousands of
@@ -225,15 +226,26 @@ impl CopyRound<'_> {
         self.put_all(&wanted, listed, &BTreeSet::new(), Selection::Restrictions).await.map(drop)
     }
 
-    /// Adds the scanner keys of the other site, which only lists them if the accounts are copied.
+    /// Adds the scanner keys of the other site, which only lists them if the accounts are copied. Otherwise, notes those that
+    /// still work here although that site has retired them.
     async fn copy_scanner_keys(&self, listed: &SourceDocuments, selection: Selection) -> Result<(), FollowError> {
-        let Some(text) = listed.scanner.clone().filter(|_| self.here.has_accounts) else { return Ok(()) };
-        let name = DocumentName::default_of(DocumentKind::Scanner);
-        let version = OtherVersion { name, text, former_tags: Vec::new(), made_ms: 0 };
-        match self.decide(version, selection.origin(false)).await?.update {
-            DocumentUpdate::Put(document) => self.put(vec![*document], listed).await,
-            DocumentUpdate::Unchanged | DocumentUpdate::Dropped => Ok(()),
+        if self.here.has_accounts
+            && let Some(text) = listed.scanner.clone()
+        {
+            let name = DocumentName::default_of(DocumentKind::Scanner);
+            let version = OtherVersion { name, text, former_tags: Vec::new(), made_ms: 0 };
+            if let DocumentUpdate::Put(document) = self.decide(version, selection.origin(false)).await?.update {
+                return self.put(vec![*document], listed).await;
+            }
         }
+        let here = self.here.clone();
+        let theirs = listed.scanner_keys.clone().unwrap_or_default();
+        let noted = blocking(move || {
+            let mut keys = here.scanner_keys()?;
+            let level = keys.level();
+            anyhow::Ok(if keys.note_differences(&theirs) { parse_stored(&keys.text(level)?)? } else { Vec::new() })
+        });
+        self.put(noted.await??, listed).await
     }
 
     async fn decide(&self, version: OtherVersion, origin: Origin) -> Result<CopyDecision, FollowError> {
@@ -255,13 +267,16 @@ impl CopyRound<'_> {
             let own = here.digests()?;
             let own_sources = here.sources()?;
             let stored = here.registry.follow_copied(&name)?;
-            Ok::<_, StorageError>((own, own_sources, stored))
+            anyhow::Ok((own, own_sources, stored, TeamRetention::read(&here)?))
         };
-        let (own, own_sources, stored) = blocking(read).await??;
+        let (own, own_sources, stored, retention) = blocking(read).await??;
         let mut copies = self.unchanged_copies(&own, stored.as_deref().unwrap_or_default()).await?;
+        copies.extend(retention.copies.iter().cloned());
 
         let differs = |name: &&DocumentName| {
-            own.get(name) != listed.digests.get(name) || own_sources.get(name) != listed.sources.get(name)
+            own.get(name) != listed.digests.get(name)
+                || own_sources.get(name) != listed.sources.get(name)
+                || retention.for_other_scope.contains(*name)
         };
         let mut wanted = Vec::from_iter(listed.digests.keys().filter(differs).cloned());
         wanted.sort_by_key(Offer::urgency);
@@ -276,6 +291,8 @@ impl CopyRound<'_> {
         } else {
             deleted.extend(self.restored_but_deleted(&own, &listed).await?);
         }
+
+        self.put(retention.pause_instead(&mut deleted)?, &listed).await?;
 
         // Accounts are deleted first, to make room. Blocks are deleted last, because a block may have been replaced by
         // another one, which must be here before.

@@ -42,6 +42,7 @@ pub(crate) mod saved;
 mod status;
 mod sweep;
 mod switch;
+mod team_retention;
 mod team_robots;
 mod usage;
 mod worker;

@@ -128,7 +128,7 @@ impl SecondSites {
     }
 }
 
-/// The problem of a site that still accepts a scanner key that another one had retired before the upgrade.
+/// The problem of a site that still accepts a scanner key that another one has retired.
 fn retired_key_problem(keys: &ScannerKeys) -> Option<Problem> {
     let (message, remedy) = if keys.is_current_retired_elsewhere() {
         (

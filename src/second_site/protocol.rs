@@ -119,10 +119,12 @@ impl SiteInfo {
         self.follows_you || self.cluster == own
     }
 
-    /// Whether the described site takes pushes for the repositories, independently of the asking cluster `own`.
-    pub(super) fn takes_pushes(&self, own: Uuid) -> bool {
-        !self.follows_or_is(own)
-            && self.claims().iter().all(|claim| matches!(claim.role, ClaimedRole::Leads | ClaimedRole::Joins))
+    /// Whether the described site takes pushes for any of some repositories, independently of the asking cluster `own`.
+    pub(super) fn takes_pushes(&self, own: Uuid, scope: &FollowScope) -> bool {
+        let stopped =
+            self.claims().iter().filter(|claim| !matches!(claim.role, ClaimedRole::Leads | ClaimedRole::Joins));
+        let stopped = stopped.fold(FollowScope::default(), |all, claim| all.union(&claim.scope));
+        !self.follows_or_is(own) && !stopped.includes(scope)
     }
 
     /// Whether a `follow` document of the described site leads for any of the repositories.

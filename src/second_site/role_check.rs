@@ -24,6 +24,9 @@ const ASK_EVERY: Duration = Duration::from_secs(2);
 /// The pause between two requests during a hand-over, while pushes are paused.
 const ASK_EVERY_HANDING_OVER: Duration = Duration::from_millis(200);
 
+/// After how many answers a take-over is announced to a site with `follow` documents. It usually notices that by itself.
+const ANSWERS_BEFORE_NOTICE: u64 = 3;
+
 /// The error of a leading site when the other site takes pushes too.
 pub(super) const BOTH_LEAD: &str = "the other site does not follow this one, so both may take pushes";
 
@@ -72,7 +75,7 @@ impl RoleCheck {
 
     /// Polls the other site until an answer calls for a new role, and returns the action for that role.
     async fn keep_asking(&self) -> Result<FollowAction, FollowError> {
-        let mut has_announced = false;
+        let mut unnoticed = 0;
         loop {
             if self.serves_copies() {
                 self.link.set_status(&self.site.status(&self.record)?);
@@ -91,12 +94,11 @@ impl RoleCheck {
                     return Ok(action);
                 }
                 self.site.learn(&self.record, &other.terms).await?;
+                unnoticed = if self.is_take_over_unnoticed(other)? { unnoticed + 1 } else { 0 };
                 // A site without any claim would accept it now, for example because it was restored since.
-                if self.must_announce_to(other) && (!has_announced || other.claims().is_empty()) {
-                    has_announced = true;
-                    if let Err(error) = self.link.announce_take_over(self.record.lead().number).await {
-                        tracing::info!(follow = self.link.follow.name, %error, "the former primary has not given way");
-                    }
+                let is_due = unnoticed == ANSWERS_BEFORE_NOTICE || (unnoticed > 0 && other.claims().is_empty());
+                if is_due && let Err(error) = self.link.announce_take_over(self.record.standing.lead.number).await {
+                    tracing::info!(follow = self.link.follow.name, %error, "the former primary has not given way");
                 }
             }
             self.store_error(&answer).await?;
@@ -107,14 +109,18 @@ impl RoleCheck {
         }
     }
 
-    /// Whether the other site still takes pushes after a take-over here, and has no document by which it would notice that.
-    fn must_announce_to(&self, other: &SiteInfo) -> bool {
-        self.record.has_taken_over()
-            && self.record.lead().is_take_over
-            && self.record.source.is_some()
+    /// Whether both sites take pushes for some repositories after a take-over here.
+    fn is_take_over_unnoticed(&self, other: &SiteInfo) -> Result<bool, FollowError> {
+        let mut led = self.record.scope.clone();
+        match &self.record.role {
+            FollowRole::Leading => {}
+            FollowRole::Superseded { scope, .. } => led.0.retain(|pattern| !scope.covers(pattern)),
+            _ => return Ok(false),
+        }
+        Ok(self.record.source.is_some()
             && other.terms.level >= level::TAKE_OVER_NOTICES
-            && other.takes_pushes(self.link.own)
-            && other.claims().iter().all(|claim| !claim.is_about_you)
+            && other.takes_pushes(self.link.own, &led)
+            && self.here.registry.is_announced(&self.record)?)
     }
 
     /// The action that an answer of the other site calls for, if any.
@@ -148,7 +154,9 @@ impl RoleCheck {
     /// Stores or clears the error that operators see, according to the last answer of the other site.
     async fn store_error(&self, answer: &Result<SiteInfo, FollowError>) -> Result<(), FollowError> {
         let error = match (&self.record.role, answer) {
-            (FollowRole::Leading, Ok(other)) if other.takes_pushes(self.link.own) => Some(BOTH_LEAD.to_owned()),
+            (FollowRole::Leading, Ok(other)) if other.takes_pushes(self.link.own, &self.record.scope) => {
+                Some(BOTH_LEAD.to_owned())
+            }
             (FollowRole::Leading, Ok(other)) if other.cluster == self.link.own && self.is_only_document()? => {
                 Some(FOLLOWS_ITSELF.to_owned())
             }

@@ -122,6 +122,11 @@ impl SecondSites {
                 Ok(ActiveFollow { follow: follow.content, record })
             }
             Some(_) => Err(HttpError::unavailable(format!("{name} has not taken effect yet"))),
+            None if self.consensus.registry().follow(name)?.is_some_and(|record| record.is_from_notice()) => {
+                Err(HttpError::conflict(
+                    "a replica has taken over, and this site has no `follow` document for it: apply one first, or overrule it with `flotilla follow take-over`",
+                ))
+            }
             None => Err(HttpError::not_found(Code::Unsupported, format!("there is no document {name}"))),
         }
     }

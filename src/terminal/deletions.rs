@@ -18,6 +18,9 @@ pub(crate) fn rest(plan: &RetentionPlan) -> String {
         let silent = plan.silent_clusters.join(", ");
         pause.push_str(&format!("\nRetention is paused until these clusters report: {silent}."));
     }
+    for team in &plan.paused_teams {
+        pause.push_str(&format!("\nRetention is paused for the team {team}, until an administrator runs `flotilla retention confirm {team}`."));
+    }
     if plan.untagged_total == 0 {
         return pause;
     }
@@ -92,6 +95,9 @@ fn tags(plan: &RetentionPlan) -> String {
 }
 
 fn no_tags(plan: &RetentionPlan) -> String {
+    if !plan.paused_teams.is_empty() {
+        return "No tag would be deleted now.".to_owned();
+    }
     let Some(coverage) = plan.coverage else {
         return "No retention rule deletes a tag now. If you expected some, check `keep_for`, and the patterns: `ci` is one \
                 repository, and `ci/**` all below it."

@@ -536,3 +536,14 @@ fn a_damaged_or_outdated_index_is_found_and_does_not_mislead_an_import() -> Resu
         Ok(())
     })
 }
+
+#[test]
+fn a_forced_restore_into_a_new_cluster_names_what_it_replaces_and_does_not_ask() -> Result<()> {
+    with_backup(async |it| {
+        it.cluster.client().apply("{kind: settings, history: 2d}").await?;
+        it.succeeds("export --everything @archive", "").await?;
+        it.reinstall().await?;
+        it.cluster.client().apply("{kind: settings, history: 3d}").await?;
+        it.succeeds("import --restore @archive", "replaces these documents").await
+    })
+}

@@ -52,6 +52,13 @@ impl Registry {
         Ok(self.row(&keys::follow_coming(name.name()))?.unwrap_or_default())
     }
 
+    /// Whether a record leads because of a take-over that warned its administrator that the other site would stop. Those from
+    /// before the upgrade did not.
+    pub fn is_announced(&self, record: &FollowRecord) -> Result<bool, StorageError> {
+        let first: Option<u64> = self.row(&keys::first_announced())?;
+        Ok(record.standing.lead.is_take_over && first.is_some_and(|first| record.advanced >= first))
+    }
+
     /// The tags that are on their way from the source of a `follow` document.
     pub fn follow_missing(&self, name: &DocumentName) -> Result<MissingTags, StorageError> {
         Ok(self.row(&keys::follow_missing(name.name()))?.unwrap_or_default())

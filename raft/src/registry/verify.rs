@@ -123,6 +123,7 @@ impl Registry {
             keys::blocks_floor(),
             keys::reports_requested(),
             keys::replicas_asked(),
+            keys::first_announced(),
         ];
         if number_keys.iter().any(|known| key == known)
             || key.starts_with(&keys::kind_revisions())

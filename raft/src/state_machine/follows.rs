@@ -42,16 +42,17 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         (None, FollowAction::Declare { .. } | FollowAction::Define { .. } | FollowAction::Restore(_)) => {
             first_record(name, action, &mut others)
         }
-        (None, FollowAction::GiveWay { scope, .. }) if state.level()? >= level::TAKE_OVER_NOTICES => {
-            // A document asks the other site itself, which cannot be forged.
-            let decides = |other: &FollowRecord| other.document > 0 || other.role != FollowRole::Leading;
-            if others
-                .iter()
-                .any(|other| other.role != FollowRole::Released && other.scope.overlaps(scope) && decides(other))
-            {
-                return conflict("a `follow` document decides who takes the pushes here".to_owned());
+        (None, FollowAction::GiveWay { scope, caches, to }) if state.level()? >= level::TAKE_OVER_NOTICES => {
+            let decided = decided_otherwise(state, &others, to)?;
+            if decided.includes(scope) {
+                return conflict(
+                    "a `follow` document or a later take-over decides who takes the pushes here".to_owned(),
+                );
             }
-            FollowRecord::new(name.clone(), scope.clone(), FollowRole::Joining(None))
+            let mut record = FollowRecord::new(name.clone(), scope.clone(), FollowRole::Joining(None));
+            // A record leaves these repositories alone.
+            record.standing.caches = Some(caches.union(&decided));
+            record
         }
         (None, _) => return outdated(name),
     };
@@ -88,6 +89,19 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         state.replace(keys::follows(), &FollowRecords(others))?;
     }
     Ok(Ok(outcome))
+}
+
+/// The repositories for which the notice of a take-over does not count. A document asks the other site itself, which cannot
+/// be forged.
+fn decided_otherwise(state: &State<'_>, records: &[FollowRecord], claimed: &Lead) -> Result<FollowScope, StorageError> {
+    let mut decided = FollowScope::default();
+    for record in records.iter().filter(|record| record.role != FollowRole::Released) {
+        let is_later = record.lead().is_after(claimed);
+        if is_later || record.is_from_notice() || documents::revision(state, &record.name)? > 0 {
+            decided = decided.union(&record.scope);
+        }
+    }
+    Ok(decided)
 }
 
 /// Whether an action relies on a comparison of the sites, which means nothing while this one is half restored.
@@ -197,9 +211,8 @@ fn apply_action(
             record.role = FollowRole::Superseded { scope: scope.clone(), by: to.clone() };
             record.is_exact = false;
         }
-        FollowAction::GiveWay { scope, caches, to } if record.since == 0 => {
+        FollowAction::GiveWay { scope, to, .. } if record.since == 0 => {
             record.role = FollowRole::Superseded { scope: scope.clone(), by: to.clone() };
-            record.standing.caches = Some(caches.clone());
         }
         FollowAction::HandOver(other) if record.role == FollowRole::Leading => {
             record.role = FollowRole::HandingOver;
@@ -361,6 +374,9 @@ fn take_over(
     }
     if !Bug::TakeOverKeepsNumber.is_planted() {
         record.standing.lead = new_lead(state, highest.saturating_add(1), true)?;
+    }
+    if state.level()? >= level::TAKE_OVER_NOTICES && !state.exists(&keys::first_announced())? {
+        state.put(keys::first_announced(), &state.index())?;
     }
     start_leading(state, record)?;
     reinstate_superseded(state, record, others);

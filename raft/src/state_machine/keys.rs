@@ -359,6 +359,11 @@ pub(crate) fn follow_missing(name: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"follow-missing/", name.as_bytes()])
 }
 
+/// The row with the revision of the first take-over that this site announces to its former primary.
+pub(crate) fn first_announced() -> Vec<u8> {
+    key(Keyspace::Meta, &[b"first-announced"])
+}
+
 /// The row with the eras, oldest first.
 pub(crate) fn eras() -> Vec<u8> {
     key(Keyspace::Meta, &[b"eras"])

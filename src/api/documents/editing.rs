@@ -45,8 +45,12 @@ pub(crate) async fn apply(
     request: &HttpRequest,
     mut put: Vec<Document>,
     deleted: Vec<DocumentName>,
-    terms: Terms,
+    mut terms: Terms,
 ) -> Result<DocumentChanges, HttpError> {
+    if put.is_empty() {
+        // Only the rules below are put, which are made from those in force.
+        terms.origin = Origin::Edit;
+    }
     for name in &deleted {
         put.extend(rules_without_robot(node, request, name).await?);
     }

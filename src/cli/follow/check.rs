@@ -80,7 +80,8 @@ impl CheckSites {
         check_sees_all_documents(here).await?;
         let status = self.site.current().await?;
         let follow = follows_of(here).await?.into_iter().find(|follow| follow.name == status.name);
-        let follow = follow.with_context(|| format!("cannot read follow/{}", status.name))?;
+        let follow = follow
+            .with_context(|| format!("this site has no readable `follow` document for {}: apply one", status.name))?;
         let urls = self.other_url.clone().map_or_else(|| follow.urls.clone(), |url| vec![url]);
         let there = here.other_site(urls, follow.ca.clone(), self.other_secret_file.clone());
         let (answer, _) = here.get::<FollowList>(&format!("{PATH}?ask={}", status.name)).await?;

@@ -205,6 +205,9 @@ impl TakeOver {
         }
         if before.state != FollowState::Leading {
             say("Once the sites reach each other, the other one stops taking pushes for these repositories.");
+            say(
+                "If it does not, because it was set up with a third site or has overruled this one, `flotilla status` here warns.",
+            );
         }
         if !self.consent.yes && before.state != FollowState::Leading {
             say_answer(&before, false, what_is_here)?;
@@ -214,6 +217,8 @@ impl TakeOver {
             FollowState::Leading => {
                 "This site already takes pushes. If the other one does too, it now gives way.".to_owned()
             }
+            // It has never followed.
+            _ if before.last_contact.is_none() && before.revision.is_none() => "This site takes pushes now.".to_owned(),
             _ => taken_over(status),
         };
         let former = self.clusters().await;

@@ -31,7 +31,7 @@ impl InForce {
             return Ok(Vec::new());
         }
         match self.retention_with(registry, &[], &[]) {
-            Ok(rules) => Ok(rules.paused),
+            Ok(rules) => Ok(rules.paused.into_iter().map(|team| team.name).collect()),
             // Nothing is deleted then, and that is a problem of its own.
             Err(DocumentError::Unreadable(_)) => Ok(Vec::new()),
             Err(DocumentError::Storage(error)) => Err(error),

@@ -14,7 +14,7 @@ fn rules(text: &str) -> Result<RetentionRules, String> {
 fn retention_pauses_for_a_team_whose_copy_reaches_further_or_has_replaced_other_rules() {
     use flotilla_raft::second_site::FollowScope;
 
-    use crate::documents::retention_copy::{confirmed, copy};
+    use crate::documents::retention_copy::{CopyReach, copy};
 
     let default = "{kind: retention, delegations: [{name: pay, path: pay}], \
                    rules: [{repositories: '**', keep_newest: 1, history: 1h}]}";
@@ -23,7 +23,7 @@ fn retention_pauses_for_a_team_whose_copy_reaches_further_or_has_replaced_other_
     let is_paused = |text: &str| {
         let [default, copy] = [default, text].map(|text| RetentionRules::parse(text).unwrap());
         let merged = RetentionRules::merged(&[&default, &copy], &Teams::default()).except(Paths::default(), 0);
-        let is_paused = merged.paused == ["pay"];
+        let is_paused = merged.paused.iter().any(|team| team.name == "pay");
         assert_eq!(merged.looks_at("pay/app"), !is_paused);
         assert_eq!(merged.space.retained.contains(&Retained::full_history("pay/**")), is_paused);
         assert!(merged.looks_at("shop/app"));
@@ -33,12 +33,15 @@ fn retention_pauses_for_a_team_whose_copy_reaches_further_or_has_replaced_other_
 
     assert!(!is_paused(&copy(team, None, false, &all)));
     assert!(is_paused(&copy(team, None, false, &one)));
-    assert!(!is_paused(&copy(team, Some(team), false, &one)), "these rules were in force here");
-    assert!(!is_paused(&copy(team, Some(other), true, &one)), "the primary has replaced that version");
+    assert!(!is_paused(&copy(team, Some(team), false, &all)), "these rules were in force here");
+    assert!(!is_paused(&copy(team, Some(other), true, &all)), "the primary has replaced that version");
+    assert!(is_paused(&copy(team, Some(other), true, &one)), "the primary would decide about this site's own images");
+    let everything = FollowScope(vec!["**".to_owned()]);
+    assert!(is_paused(&copy(team, Some(&copy(team, None, false, &everything)), true, &one)), "it was narrowed");
     let replacing = copy(team, Some(other), false, &all);
     assert!(is_paused(&replacing));
     assert!(is_paused(&copy(other, Some(&replacing), true, &all)), "the primary cannot end the pause");
-    assert!(!is_paused(&copy(other, Some(&confirmed(&replacing)), true, &one)));
+    assert!(!is_paused(&copy(other, Some(&CopyReach::Confirmed.added_to(&replacing)), true, &one)));
 }
 
 #[test]

@@ -116,11 +116,19 @@ impl Import {
             // An earlier attempt may have stored manifests without all their parts.
             registry.suspect.extend(registry.manifests.get_mut().drain());
         }
-        let is_reviewed = self.skip_deleted || (self.restore && !continues && !self.unless_in_use);
+        let may_replace = self.restore && !continues && !self.unless_in_use;
+        let mut run = None;
+        if may_replace && !self.skip_deleted {
+            run = self.begin_if_new(&mut plan, last.as_ref()).await?;
+        }
+        let is_reviewed = self.skip_deleted || (may_replace && run.is_none());
         if is_reviewed {
             self.review(&mut plan, &registry, is_own_history).await?;
         }
-        let changed = if let Some(run) = self.begin_restore(&mut plan, last.as_ref()).await? {
+        if run.is_none() {
+            run = self.begin_restore(&mut plan, last.as_ref()).await?;
+        }
+        let changed = if let Some(run) = run {
             if !is_reviewed && last.as_ref().is_none_or(|last| last.backup.is_none()) {
                 self.name_replaced(&plan).await?;
             }

@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use chaos_tests::cluster::Cluster;
 
+use super::retention::{on_former_sites, upgrade};
+use super::scanner_keys::await_copying;
 use super::teams::status_says;
 use super::{APP, catch_up, follow, on_sites, status_when};
 use crate::fixture::{SOON, push_small, succeeds, tags_of};
@@ -62,5 +64,48 @@ fn a_primary_with_a_follow_document_only_believes_the_site_that_it_asks() -> Res
         a.client().post(&format!("/api/v1/source/take-over?{query}")).await?.expect(&[409])?;
         ensure!(upload_status(a, APP).await? == 202);
         Ok(())
+    })
+}
+
+#[test]
+fn a_deleted_document_or_one_for_other_repositories_does_not_keep_the_primary_from_stopping() -> Result<()> {
+    on_sites(async |a, b| {
+        super::bad_days::pair(a, b, SCOPE).await?;
+        succeeds(a, &["follow", "hand-over"]).await?;
+        succeeds(b, &["follow", "hand-over"]).await?;
+        let name = status_when(a, |status| status["state"] == "leading").await?["name"].clone();
+        a.client().delete(&format!("/api/v1/documents/follow/{}", name.as_str().unwrap())).await?.expect(&[200])?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        status_says(a, "pushes to team/** have stopped").await?;
+        ensure!(upload_status(a, APP).await? == 403);
+        Ok(())
+    })?;
+    on_sites(async |a, b| {
+        super::bad_days::pair(a, b, "repositories: [team/part/**]").await?;
+        follow(b, a, SCOPE).await?;
+        await_copying(a, b).await?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        status_says(a, "pushes to team/** have stopped").await?;
+        ensure!(upload_status(a, APP).await? == 403 && upload_status(a, "team/part/app").await? == 403);
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_take_over_from_before_the_upgrade_stops_nothing() -> Result<()> {
+    on_former_sites(async |a, b| {
+        push_small(a, APP, "v1").await?;
+        follow(b, a, SCOPE).await?;
+        catch_up(b, &a.client()).await?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        for site in [a, b] {
+            site.node(0).stop().await?;
+            upgrade(site).await?;
+        }
+        await_copying(a, b).await?;
+        ensure!(upload_status(a, APP).await? == 202);
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        status_says(a, "pushes to team/** have stopped").await
     })
 }

@@ -25,6 +25,21 @@ async fn has_rule(site: &Cluster, team: &str, count: u8) -> Result<()> {
     .await
 }
 
+/// Starts a stopped site with this release, and completes its upgrade.
+pub(super) async fn upgrade(site: &Cluster) -> Result<()> {
+    site.node(0).set_program(&binary()?);
+    site.node(0).restart()?;
+    site.wait_ready(SOON).await?;
+    let raise = async || Ok(site.client().post("/api/v1/cluster/upgrade").await?.expect(&[204])?);
+    until_ok(SOON, "the level is raised", raise).await.map(drop)
+}
+
+/// Runs a test with two sites of the previous release.
+pub(super) fn on_former_sites(test: impl AsyncFnOnce(&Cluster, &Cluster) -> Result<()>) -> Result<()> {
+    let former = Options { binary: Some(tools::previous_release()?), ..single() };
+    on_cluster_with(former.clone(), async |a| test(a, &Cluster::start(former).await?).await)
+}
+
 #[test]
 fn a_replica_cannot_change_its_copy_and_git_skips_it() -> Result<()> {
     on_sites(async |a, b| {
@@ -61,11 +76,56 @@ fn a_copy_that_reaches_beyond_the_replicated_repositories_waits_for_an_administr
         succeeds(b, &["retention", "run"]).await?;
         ensure!(tags_of(&b.client(), "pay/local").await? == ["v1", "v2"]);
 
+        ensure!(succeeds(b, &["retention", "plan"]).await?.contains("paused for the team pay"));
+
         succeeds(b, &["retention", "confirm", "pay"]).await?;
         await_copying(a, b).await?;
         ensure!(!command(b, &["retention", "confirm", "pay"]).await?.0, "it still waits");
         succeeds(b, &["retention", "run"]).await?;
         ensure!(tags_of(&b.client(), "pay/local").await? == ["v2"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn only_an_administrator_ends_a_pause_and_not_a_deletion_at_the_primary_or_a_new_version() -> Result<()> {
+    on_sites(async |a, b| {
+        for tag in ["v1", "v2"] {
+            push_small(b, "pay/local", tag).await?;
+        }
+        b.client().apply("{kind: retention, rules: [{repositories: '**', keep_newest: 1}]}").await?;
+        a.client().apply(&[TEAMS, &retention("pay", 9)].join("\n---\n")).await?;
+        follow(b, a, "repositories: [pay/prod/**]\naccounts: true").await?;
+        status_says(b, PAUSED).await?;
+        a.client().delete("/api/v1/documents/retention/pay").await?.expect(&[200])?;
+        await_copying(a, b).await?;
+        ensure!(!document_when(&b.client(), "retention/pay", 200).await?.contains("keep_newest"));
+        status_says(b, PAUSED).await?;
+
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        b.client().apply(&retention("pay", 1)).await?;
+        succeeds(b, &["retention", "run"]).await?;
+        ensure!(tags_of(&b.client(), "pay/local").await? == ["v1", "v2"]);
+        succeeds(b, &["retention", "confirm", "retention/pay"]).await?;
+        succeeds(b, &["retention", "run"]).await?;
+        ensure!(tags_of(&b.client(), "pay/local").await? == ["v2"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn the_pause_follows_the_replicated_repositories_when_they_change() -> Result<()> {
+    on_sites(async |a, b| {
+        a.client().apply(&[TEAMS, &retention("pay", 1)].join("\n---\n")).await?;
+        for (scope, is_paused) in [("'**'", false), ("pay/prod/**", true), ("'**'", false)] {
+            follow(b, a, &format!("repositories: [{scope}]\naccounts: true")).await?;
+            has_rule(b, "pay", 1).await?;
+            until_ok(SOON, "the plan follows the scope", async || {
+                ensure!(succeeds(b, &["retention", "plan"]).await?.contains("is paused") == is_paused);
+                Ok(())
+            })
+            .await?;
+        }
         Ok(())
     })
 }
@@ -103,10 +163,8 @@ fn a_failback_keeps_the_rule_that_was_changed_after_the_failover() -> Result<()>
 #[test]
 #[ignore = "needs an earlier release"]
 fn sites_that_disagree_are_upgraded_in_either_order_and_lose_no_rule_or_key() -> Result<()> {
-    let former = Options { binary: Some(tools::previous_release()?), ..single() };
     for is_primary_first in [true, false] {
-        on_cluster_with(former.clone(), async |a| {
-            let b = &Cluster::start(former.clone()).await?;
+        on_former_sites(async |a, b| {
             a.client().apply(&[TEAMS, &retention("pay", 1), &retention("web", 1)].join("\n---\n")).await?;
             pair_with_scanner_key(a, b, "accounts: true").await?;
             has_rule(b, "pay", 1).await?;
@@ -116,13 +174,7 @@ fn sites_that_disagree_are_upgraded_in_either_order_and_lose_no_rule_or_key() ->
 
             for (count, site) in (2..).zip(if is_primary_first { [a, b] } else { [b, a] }) {
                 site.node(0).stop().await?;
-                site.node(0).set_program(&binary()?);
-                site.node(0).restart()?;
-                site.wait_ready(SOON).await?;
-                until_ok(SOON, "the level is raised", async || {
-                    Ok(site.client().post("/api/v1/cluster/upgrade").await?.expect(&[204])?)
-                })
-                .await?;
+                upgrade(site).await?;
                 a.client().apply(&retention("web", count)).await?;
                 has_rule(b, "web", count).await?;
                 await_copying(b, a).await?;
@@ -141,4 +193,18 @@ fn sites_that_disagree_are_upgraded_in_either_order_and_lose_no_rule_or_key() ->
         })?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_document_that_is_deleted_while_the_replica_is_being_upgraded_is_deleted_there() -> Result<()> {
+    on_former_sites(async |a, b| {
+        a.client().apply(&[TEAMS, &retention("pay", 1)].join("\n---\n")).await?;
+        pair(a, b, "accounts: true").await?;
+        has_rule(b, "pay", 1).await?;
+        b.node(0).stop().await?;
+        a.client().delete("/api/v1/documents/retention/pay").await?.expect(&[200])?;
+        upgrade(b).await?;
+        document_when(&b.client(), "retention/pay", 404).await.map(drop)
+    })
 }

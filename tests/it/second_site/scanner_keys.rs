@@ -8,6 +8,7 @@ use chaos_tests::wait::until_ok;
 
 use super::bad_days::pair;
 use super::on_sites;
+use super::retention::{on_former_sites, upgrade};
 use super::teams::{document_when, status_says};
 use crate::fixture::{SOON, command, succeeds, want};
 
@@ -80,7 +81,7 @@ fn without_accounts_no_site_retires_the_key_of_the_other() -> Result<()> {
         await_copying(b, a).await?;
         ensure!(document_when(&a.client(), "scanner/default", 200).await?.contains("login:"));
         ensure!(command(b, &["follow", "check"]).await?.1.contains("that the replica has retired"));
-        Ok(())
+        status_says(a, "still accepts a scanner key").await
     })
 }
 
@@ -139,5 +140,21 @@ fn a_shared_key_that_the_replica_retires_is_retired_at_the_primary() -> Result<(
         pair_with_scanner_key(a, b, "accounts: true").await?;
         succeeds(b, &["scanner", "retire-key"]).await?;
         retired_in(a, "former_keys:").await
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_switchover_between_the_upgrades_of_two_sites_retires_no_key() -> Result<()> {
+    on_former_sites(async |a, b| {
+        succeeds(a, &["scanner", "init", "--key-file", &a.folder().join("key").to_string_lossy()]).await?;
+        pair(a, b, "accounts: true").await?;
+        b.node(0).stop().await?;
+        upgrade(b).await?;
+        await_copying(a, b).await?;
+        succeeds(a, &["follow", "hand-over"]).await?;
+        await_copying(b, a).await?;
+        ensure!(document_when(&a.client(), "scanner/default", 200).await?.contains("login:"));
+        Ok(())
     })
 }

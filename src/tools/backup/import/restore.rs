@@ -222,31 +222,54 @@ impl Import {
             _ => bail!("only what `flotilla export` has written can be restored: import this without that option"),
         };
         let is_unfinished = last.is_some_and(|last| last.is_incomplete && last.backup.as_ref() == Some(&export.id));
+        let backup = export.id.clone();
+        let is_forced = self.restore && (is_unfinished || !self.unless_in_use);
+        if let Some(run) = self.begin(plan, backup.clone(), is_forced).await? {
+            return Ok(Some(run));
+        }
+        ensure!(!self.rehearsal, "this cluster is not new, so it cannot be used for a rehearsal: check --url");
+        ensure!(
+            !self.unless_in_use,
+            "nothing was restored, because this cluster is neither new nor being restored. To bring back single \
+                 repositories, import them with --repository (docs/backup.md)"
+        );
+        ensure!(!self.must_restore(), "this cluster is not new: check --url, or add --restore");
+        if self.has_made(&backup).await? {
+            complain("this cluster made the backup, so this is an ordinary import. A restore needs new volumes");
+        } else if last.is_some_and(|last| last.backup.is_none()) {
+            complain(
+                "this cluster is not new, so this is an ordinary import. If it replaces a lost one, use --restore",
+            );
+        }
+        Ok(None)
+    }
+
+    /// Begins a restore if the cluster is new, so that nobody has to be asked.
+    pub(super) async fn begin_if_new(
+        &mut self,
+        plan: &mut ImportPlan,
+        last: Option<&RestoreStatus>,
+    ) -> anyhow::Result<Option<u64>> {
+        match (&plan.source.export, last) {
+            (Some(export), Some(RestoreStatus { backup: None, .. })) => {
+                let backup = export.id.clone();
+                self.begin(plan, backup, false).await
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Begins a restore, and from then on logs in with its key; `None` if the cluster refuses that.
+    async fn begin(&mut self, plan: &mut ImportPlan, backup: BackupId, is_forced: bool) -> anyhow::Result<Option<u64>> {
         let key = format!("{RESTORE_KEY_PREFIX}{:032x}", rand::random::<u128>());
         let start = RestoreStart {
-            backup: export.id.clone(),
+            backup,
             made_ms: plan.source.made_ms,
             key: Digest::of(Algorithm::Sha256, key.as_bytes()),
-            is_forced: self.restore && (is_unfinished || !self.unless_in_use),
+            is_forced,
             is_rehearsal: self.rehearsal,
         };
-        let Some(RestoreRun { run }) = self.ask_to_begin(&start).await? else {
-            ensure!(!self.rehearsal, "this cluster is not new, so it cannot be used for a rehearsal: check --url");
-            ensure!(
-                !self.unless_in_use,
-                "nothing was restored, because this cluster is neither new nor being restored. To bring back single \
-                 repositories, import them with --repository (docs/backup.md)"
-            );
-            ensure!(!self.must_restore(), "this cluster is not new: check --url, or add --restore");
-            if self.has_made(&start.backup).await? {
-                complain("this cluster made the backup, so this is an ordinary import. A restore needs new volumes");
-            } else if last.is_some_and(|last| last.backup.is_none()) {
-                complain(
-                    "this cluster is not new, so this is an ordinary import. If it replaces a lost one, use --restore",
-                );
-            }
-            return Ok(None);
-        };
+        let Some(RestoreRun { run }) = self.ask_to_begin(&start).await? else { return Ok(None) };
         self.node = self.node.with_login("restore", &key);
         plan.source.is_restore = true;
         say(format_args!(

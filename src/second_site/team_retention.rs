@@ -1,0 +1,66 @@
+//! What a replica must know about its teams' retention documents before it mirrors them (docs/adr/0045).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_raft::{DocumentKind, DocumentName};
+
+use super::offer::Offer;
+use crate::documents::retention::RetentionRules;
+use crate::documents::retention_copy::CopyReach;
+use crate::documents::{Document, parse_stored};
+
+/// The retention documents of the teams at this site.
+#[derive(Default)]
+pub(super) struct TeamRetention {
+    /// Those that say that they are copies for the followed repositories. Release 0.17 has kept no other record of them.
+    pub(super) copies: BTreeSet<DocumentName>,
+    /// Those that were copied while other repositories were followed.
+    pub(super) for_other_scope: BTreeSet<DocumentName>,
+    /// The texts of those that are paused, or keep images that are not replicated.
+    protecting: BTreeMap<DocumentName, String>,
+}
+
+impl TeamRetention {
+    /// Does blocking I/O.
+    pub(super) fn read(here: &Offer) -> anyhow::Result<Self> {
+        let mut found = Self::default();
+        for name in here.registry.document_names_of(DocumentKind::Retention)? {
+            if !here.offers_document(&name) {
+                continue;
+            }
+            let Some(text) = here.stored_text(&name)? else { continue };
+            let reach = CopyReach::in_text(&text);
+            if let Some(CopyReach::Followed(scope)) = &reach {
+                if scope.overlaps(&here.scope) {
+                    found.copies.insert(name.clone());
+                }
+                if *scope != here.scope {
+                    found.for_other_scope.insert(name.clone());
+                }
+            }
+            let reach = match reach {
+                Some(CopyReach::Followed(_)) | None => CopyReach::Followed(here.scope.clone()),
+                Some(decided) => decided,
+            };
+            let patterns = RetentionRules::parse(&text).map(|rules| rules.patterns()).unwrap_or_default();
+            if !reach.allows(patterns.iter().map(|(_, pattern)| pattern.as_str())) {
+                found.protecting.insert(name, text);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Takes those documents out of `deleted` without which the default rules might delete this site's own images. Returns
+    /// what replaces them: versions without rules, which keep their teams paused.
+    pub(super) fn pause_instead(&self, deleted: &mut BTreeSet<DocumentName>) -> anyhow::Result<Vec<Document>> {
+        let mut paused = Vec::new();
+        for (name, text) in &self.protecting {
+            let empty =
+                CopyReach::Unconfirmed.added_to(&format!("kind: retention\nname: \"{}\"\nrules: []", name.name()));
+            if deleted.remove(name) && text.trim() != empty.trim() {
+                paused.extend(parse_stored(&empty)?);
+            }
+        }
+        Ok(paused)
+    }
+}
