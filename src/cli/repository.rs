@@ -265,7 +265,7 @@ impl Delete {
             let is_followed = self.erase && refusal.to_string().ends_with("(DENIED)") && is_replica(node).await?;
             return if is_followed { self.show_plan_at_replica(name) } else { Err(refusal) };
         }
-        let tags = tag::tags_in(node, name, None).await?;
+        let tags = Vec::from_iter(tag::tags_in(node, name).await?.iter().map(|one| one.tag.to_string()));
         tag::check_deletion(node, name, &tags).await?;
         let fate = if self.erase { "It could not be restored" } else { "It could be restored within `history`" };
         let plan = json!({ "repository": name, "tags": tags, "erases": self.erase, "dry_run": true });

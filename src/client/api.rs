@@ -47,6 +47,9 @@ pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time limit for connecting, and for the startup probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// For how long a proof is sent again, because reading the secret takes a millisecond.
+const PROOF_REUSED_FOR: Duration = Duration::from_secs(1);
+
 /// Where a node with the default settings listens.
 static DEFAULT_URLS: LazyLock<Vec<Url>> = LazyLock::new(|| {
     let local = ["http://127.0.0.1:5000", "https://127.0.0.1:5000"];
@@ -95,6 +98,16 @@ struct Learned {
     /// The cluster that asked for a proof.
     cluster: OnceLock<Uuid>,
     stored: stored::StoredLogins,
+    proof: Mutex<Option<SentProof>>,
+}
+
+/// The last proof of the cluster secret.
+#[derive(Debug)]
+struct SentProof {
+    cluster: Uuid,
+    /// Since the Unix epoch.
+    made: Duration,
+    header: HeaderValue,
 }
 
 /// Where `flotilla serve` stores the cluster secret by default.
@@ -264,8 +277,18 @@ impl Node {
             return Ok(None);
         }
         let Some(file) = self.secret_file() else { return Ok(None) };
-        let proof = operator_proof(&secret::read(file)?, cluster, now().as_millis() as u64);
-        Ok(Some(HeaderValue::try_from(format!("Bearer {proof}"))?))
+        let mut last = self.learned.proof.lock();
+        if let Some(last) = &*last
+            && last.cluster == cluster
+            && last.made.abs_diff(now()) < PROOF_REUSED_FOR
+        {
+            return Ok(Some(last.header.clone()));
+        }
+        let made = now();
+        let proof = operator_proof(&secret::read(file)?, cluster, made.as_millis() as u64);
+        let header = HeaderValue::try_from(format!("Bearer {proof}"))?;
+        *last = Some(SentProof { cluster, made, header: header.clone() });
+        Ok(Some(header))
     }
 
     fn secret_file(&self) -> Option<&Path> {

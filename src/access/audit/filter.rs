@@ -56,7 +56,10 @@ impl AuditFilter {
     ) -> serde_json::Result<Option<AuditRecord<'static>>> {
         let cannot_match = (self.only_changes && is_read(line))
             || (!digests.is_empty() && !may_mention(line, digests))
-            || self.scope.as_ref().is_some_and(|scope| !scope.may_be_in(line));
+            || match &self.scope {
+                Some(scope) => !scope.may_be_in(line),
+                None => self.who.as_ref().is_some_and(|who| !may_name(line, who)),
+            };
         if cannot_match {
             return Ok(None);
         }
@@ -117,4 +120,11 @@ fn keep_manifests(record: &mut AuditRecord<'_>, digests: &HashSet<&str>) {
 fn may_mention(line: &str, digests: &HashSet<&str>) -> bool {
     let mut named = line.match_indices("sha").filter_map(|(start, _)| line.get(start..start + 19));
     named.any(|digest| digests.contains(abbreviated(digest))) || line.contains("\"manifests\":")
+}
+
+/// Whether a line may be that of an account. That is much faster than parsing it.
+fn may_name(line: &str, who: &str) -> bool {
+    let name = Actor::parse(who).user().unwrap_or(who);
+    // JSON writes these in another way.
+    line.contains(name) || name.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\'))
 }

@@ -1,58 +1,117 @@
-//! Reads a file of the audit log from its end, so that a search finds the newest records first and need not parse the others.
+//! Remembers which times each block of the audit log's files covers, so that a page of a search only reads its own blocks.
 
+use std::collections::HashMap;
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 
-/// How many bytes are read at a time.
+use super::record::time_in;
+
+/// A block ends with the line that brings it to this many bytes.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// Calls `each` with blocks of whole lines: the last block first, and the lines of each in their own order.
-pub(super) fn each_block_from_the_end(file: &File, mut each: impl FnMut(&[u8])) -> io::Result<()> {
-    let mut end = file.metadata()?.len();
-    // The end of a line that begins in an earlier block.
-    let mut rest = Vec::new();
-    while end > 0 {
-        let start = end.saturating_sub(BLOCK_BYTES);
-        let mut block = vec![0; (end - start) as usize];
-        match file.read_exact_at(&mut block, start) {
-            // The log has taken back a line that it could not write whole.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                end = file.metadata()?.len().min(end - 1);
-                rest.clear();
-                continue;
-            }
-            read => read?,
+/// How many bytes at its beginning tell a file from an earlier one with the same inode.
+const HEAD_BYTES: u64 = 256;
+
+/// The most files that are remembered. The log has fewer.
+const FILES_MAX: usize = 100;
+
+/// Some whole lines of a file.
+#[derive(Default)]
+pub(super) struct LineBlock {
+    bytes: Range<u64>,
+    /// The earliest time of a line, in RFC 3339 format; `None` if no line has one.
+    pub(super) oldest: Option<String>,
+    pub(super) newest: String,
+}
+
+/// The blocks of the files that have been searched. A file only grows, and keeps its inode when it is renamed.
+#[derive(Default)]
+pub(super) struct BlockIndex(HashMap<(u64, Vec<u8>), Vec<LineBlock>>);
+
+impl BlockIndex {
+    /// The blocks of a file, the first one first. Only reads what has been added since the last call.
+    pub(super) fn blocks(&mut self, file: &File) -> io::Result<&[LineBlock]> {
+        if self.0.len() >= FILES_MAX {
+            self.0.clear();
         }
-        block.append(&mut rest);
-        let first_whole = match block.iter().position(|byte| *byte == b'\n') {
-            _ if start == 0 => 0,
-            Some(newline) => newline + 1,
-            None => block.len(),
-        };
-        each(&block[first_whole..]);
-        block.truncate(first_whole);
-        rest = block;
-        end = start;
+        let metadata = file.metadata()?;
+        let blocks = self.0.entry((metadata.ino(), read_range(file, 0..HEAD_BYTES)?)).or_default();
+        // The last block may have grown, or the log may have taken back lines that it could not write whole.
+        blocks.pop();
+        blocks.retain(|block| block.bytes.end <= metadata.len());
+
+        let mut start = blocks.last().map_or(0, |block| block.bytes.end);
+        let mut reader = BufReader::with_capacity(BLOCK_BYTES as usize, file);
+        reader.seek(SeekFrom::Start(start))?;
+        let mut line = Vec::new();
+        while !reader.fill_buf()?.is_empty() {
+            let mut block = LineBlock { bytes: start..start, ..LineBlock::default() };
+            while block.bytes.end - start < BLOCK_BYTES && reader.read_until(b'\n', &mut line)? > 0 {
+                block.add(&line);
+                line.clear();
+            }
+            start = block.bytes.end;
+            blocks.push(block);
+        }
+        Ok(blocks)
     }
-    Ok(())
+}
+
+impl LineBlock {
+    /// Reads the lines from their file.
+    pub(super) fn read(&self, file: &File) -> io::Result<Vec<u8>> {
+        read_range(file, self.bytes.clone())
+    }
+
+    fn add(&mut self, line: &[u8]) {
+        self.bytes.end += line.len() as u64;
+        let Some(time) = std::str::from_utf8(line).ok().and_then(time_in) else { return };
+        if self.oldest.as_deref().is_none_or(|oldest| time < oldest) {
+            self.oldest = Some(time.to_owned());
+        }
+        if time > self.newest.as_str() {
+            time.clone_into(&mut self.newest);
+        }
+    }
+}
+
+fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    let length = range.end - range.start;
+    let mut bytes = Vec::with_capacity(length as usize);
+    file.seek(SeekFrom::Start(range.start))?;
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
+    use std::os::unix::fs::FileExt as _;
 
     use super::*;
 
     #[test]
-    fn every_line_comes_once_and_whole_even_if_it_is_longer_than_a_block() {
-        let mut lines = Vec::from_iter((0..60_000).map(|number| format!("line {number}")));
-        lines.insert(30_000, "x".repeat(3 * BLOCK_BYTES as usize));
-        let mut file = tempfile::tempfile().unwrap();
-        file.write_all(lines.join("\n").as_bytes()).unwrap();
-        let mut blocks = Vec::new();
-        each_block_from_the_end(&file, |block| blocks.push(String::from_utf8(block.to_vec()).unwrap())).unwrap();
-        assert!(blocks[0].ends_with("line 59999") && blocks.len() > 3);
-        assert!(blocks.iter().rev().flat_map(|block| block.lines()).eq(lines.iter().map(String::as_str)));
+    fn every_line_is_in_one_block_that_covers_its_time_while_the_file_grows_and_the_clock_jumps() {
+        let file = tempfile::tempfile().unwrap();
+        let mut index = BlockIndex::default();
+        let mut written = String::new();
+        for times in [20_000..50_000, 0..1, 90_000..99_000] {
+            written.extend(times.map(|time| format!("{{\"time\":\"{time:05}\"}}\n")));
+            written += &"x".repeat(2 * BLOCK_BYTES as usize);
+            written.push('\n');
+            file.write_all_at(written.as_bytes(), 0).unwrap();
+
+            let mut read = String::new();
+            for block in index.blocks(&file).unwrap() {
+                let text = String::from_utf8(block.read(&file).unwrap()).unwrap();
+                let times = || text.lines().filter_map(time_in);
+                assert!(text.ends_with('\n'));
+                assert_eq!(block.oldest.as_deref(), times().min());
+                assert_eq!(block.newest, times().max().unwrap_or_default());
+                read += &text;
+            }
+            assert!(read == written);
+        }
     }
 }

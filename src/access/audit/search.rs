@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::AuditLog;
 use super::changes::ChangeReader;
 use super::filter::{AuditAction, AuditFilter};
-use super::lines::each_block_from_the_end;
 use super::operation::abbreviated;
 use super::paging::{AuditPage, NewestRecords};
 use super::pruning::files;
@@ -84,7 +83,7 @@ impl ChangeReader for ChangeSearch<'_> {
 impl Log {
     /// A search reads up to all files, so there is only one at a time.
     fn search(&self, wanted: &AuditFilter, newest: &mut NewestRecords) -> Result<(), SearchError> {
-        let _turn = self.0.searching.try_lock_for(SEARCH_WAIT).ok_or(SearchError::Busy)?;
+        let mut index = self.0.searching.try_lock_for(SEARCH_WAIT).ok_or(SearchError::Busy)?;
         let digests: HashSet<&str> = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
         let mut oldest_seen: Option<String> = None;
         for (modified, path) in files(&self.0.dir)?.into_iter().rev() {
@@ -98,23 +97,26 @@ impl Log {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 opened => opened?,
             };
-            each_block_from_the_end(&file, |block| {
-                for line in block.split(|byte| *byte == b'\n') {
+            for block in index.blocks(&file)?.iter().rev() {
+                let Some(oldest) = &block.oldest else { continue };
+                if oldest_seen.as_ref().is_none_or(|seen| oldest < seen) {
+                    oldest_seen = Some(oldest.clone());
+                }
+                let is_too_old = *block.newest < *newest.begins_at().max(wanted.since.as_str());
+                if is_too_old || wanted.until.as_ref().is_some_and(|until| oldest >= until) {
+                    continue;
+                }
+                for line in block.read(&file)?.split(|byte| *byte == b'\n') {
                     // After a crash, a line may be incomplete.
                     let Ok(line) = std::str::from_utf8(line) else { continue };
-                    if let Some(time) = time_in(line) {
-                        if oldest_seen.as_deref().is_none_or(|oldest| time < oldest) {
-                            oldest_seen = Some(time.to_owned());
-                        }
-                        if time < newest.begins_at() || !wanted.includes_time(time) {
-                            continue;
-                        }
+                    if time_in(line).is_some_and(|time| time < newest.begins_at() || !wanted.includes_time(time)) {
+                        continue;
                     }
                     if let Ok(Some(record)) = wanted.record_in(line, &digests) {
                         newest.add(record);
                     }
                 }
-            })?;
+            }
         }
         Ok(())
     }

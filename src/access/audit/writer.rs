@@ -17,6 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::{Condvar, Mutex};
 
 use super::gaps::{Gap, GapCause};
+use super::lines::BlockIndex;
 use super::pruning::{self, CURRENT, ExpiryTime, FILES, LogShare, Pruner, distance};
 use super::record::{AuditRecord, Lines};
 use crate::access::fairness::{Holder, PoolUsage};
@@ -66,7 +67,7 @@ pub(super) struct AuditState {
     /// How many records were lost since the last one that is on disk.
     lost: AtomicU64,
     /// Held while files are searched.
-    pub(super) searching: Mutex<()>,
+    pub(super) searching: Mutex<BlockIndex>,
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 

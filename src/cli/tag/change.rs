@@ -6,6 +6,7 @@ use std::str::FromStr;
 use anyhow::{Context as _, ensure};
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::Method;
 
 use super::name::{TagArgument, TagName};
@@ -19,6 +20,9 @@ use crate::registry::image::{ImageName, Pointer};
 use crate::registry::maintenance::PlannedDeletion;
 use crate::terminal::confirm;
 use crate::terminal::input;
+
+/// How many names are looked up at a time.
+const LOOKUPS_MAX: usize = 16;
 
 /// Change several tags at once: all of them or none
 ///
@@ -109,9 +113,12 @@ pub(super) async fn change_all(
 ) -> anyhow::Result<()> {
     let mut body = Transaction { changes: Vec::new(), dry_run };
     let mut deletions = BTreeMap::<RepositoryName, PlannedDeletion>::new();
-    for change in changes {
-        let name = change.tag.resolve_to_change(node).await.context("No tag was changed")?;
-        let digest = change.digest(node, &name).await.context("No tag was changed")?;
+    let lookups = stream::iter(changes).map(async |change| {
+        let name = change.tag.resolve_to_change(node).await?;
+        anyhow::Ok((change.digest(node, &name).await?, name))
+    });
+    let resolved: Vec<_> = lookups.buffered(LOOKUPS_MAX).try_collect().await.context("No tag was changed")?;
+    for (digest, name) in resolved {
         if digest.is_none() {
             deletions.entry(name.repository.clone()).or_default().tags.push(name.tag.clone());
         }

@@ -135,13 +135,18 @@ impl DeleteTags {
 
     async fn find_images(&self) -> anyhow::Result<Vec<ImageDeletion>> {
         let mut images = Vec::<ImageDeletion>::new();
+        let mut listed = BTreeMap::<RepositoryName, Vec<TagOfImage>>::new();
         for name in &self.names {
             let repository = image_names::repository_to_change(&self.node, name).await?;
             let found = image_names::resolve(&self.node, name).await?;
             if images.iter().any(|image| image.repository == repository && image.digest == found.digest) {
                 continue;
             }
-            let tags = tags_in(&self.node, &repository, Some(found.digest)).await?;
+            if !listed.contains_key(&repository) {
+                listed.insert(repository.clone(), tags_in(&self.node, &repository).await?);
+            }
+            let tags = listed[&repository].iter().filter(|one| one.digest == found.digest);
+            let tags = tags.map(|one| one.tag.to_string()).collect();
             let inspection = self.node.get(&format!("/api/v1/inspection?image={repository}@{}", found.digest)).await;
             // The deletion must also work for an image that cannot be read.
             let platforms = inspection.map(|(found, _): (Inspection, _)| found.platforms).unwrap_or_default();
@@ -167,21 +172,13 @@ impl ImageDeletion {
     }
 }
 
-/// The tags of a repository, or only those that point at a manifest.
-pub(in crate::cli) async fn tags_in(
-    node: &Node,
-    repository: &RepositoryName,
-    manifest: Option<Digest>,
-) -> anyhow::Result<Vec<String>> {
+/// The tags of a repository.
+pub(in crate::cli) async fn tags_in(node: &Node, repository: &RepositoryName) -> anyhow::Result<Vec<TagOfImage>> {
     let mut tags = Vec::new();
     let mut next = Some(format!("/api/v1/images?repository={repository}{}", ListedContent::Tags.parameter()));
     while let Some(path) = next {
         let (page, after): (Images, _) = node.get(&path).await?;
-        for TagOfImage { tag, digest, .. } in page.tags {
-            if manifest.is_none_or(|manifest| manifest == digest) {
-                tags.push(tag.to_string());
-            }
-        }
+        tags.extend(page.tags);
         next = after;
     }
     Ok(tags)

@@ -67,7 +67,7 @@ impl Catalog {
         let mut catalog = Self::default();
         let mut first_branch = None;
         for path in paths {
-            let index = match archive.index(&path).await {
+            let index = match archive.index_head(&path).await {
                 Err(error) if is_damage(&error) => {
                     // An archive that is away is not damaged.
                     archive.has(INDEX).await?;

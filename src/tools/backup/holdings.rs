@@ -106,11 +106,12 @@ impl<'a> Holdings<'a> {
 pub(super) async fn elsewhere(archive: &Archive) -> anyhow::Result<HashSet<Digest>> {
     let mut elsewhere = HashSet::new();
     for export in archive.list(EXPORTS).await? {
-        let index = match archive.index(export.location.as_ref()).await {
+        let head = match archive.index_head(export.location.as_ref()).await {
             Err(error) if error.is::<DamagedIndex>() => continue,
-            index => index?,
+            head => head?,
         };
-        if index.is_elsewhere() {
+        if head.is_elsewhere() {
+            let index = archive.index(export.location.as_ref()).await?;
             elsewhere.extend(index.manifests.into_iter().map(|entry| entry.digest));
         }
     }

@@ -51,7 +51,7 @@ async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
     let mut exports = Vec::new();
     let mut rank = None;
     for file in files {
-        let index = archive.index(file.location.as_ref()).await?;
+        let index = archive.index_head(file.location.as_ref()).await?;
         // What `--after` has left out stays beside the export that was written next.
         if !index.is_elsewhere() || rank.is_none() {
             rank = Some((index.branch().map(str::to_owned), index.revision()));

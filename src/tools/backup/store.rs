@@ -24,6 +24,7 @@ use object_store::{
     ClientConfigKey, GetOptions, GetRange, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload,
     RetryConfig,
 };
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
@@ -70,6 +71,8 @@ pub(super) struct Archive {
     /// Replaces `writer` in a bucket that demands checksums.
     checksum_writer: Option<Arc<dyn ObjectStore>>,
     demands_checksums: AtomicBool,
+    /// The indexes that have been read, without their entries.
+    heads: Mutex<HashMap<String, Index>>,
     name: String,
 }
 
@@ -126,7 +129,14 @@ impl Archive {
                 (files.clone(), files, None)
             }
         };
-        Ok(Self { store, writer, checksum_writer, demands_checksums: AtomicBool::new(false), name: name.to_owned() })
+        Ok(Self {
+            store,
+            writer,
+            checksum_writer,
+            demands_checksums: AtomicBool::new(false),
+            heads: Mutex::default(),
+            name: name.to_owned(),
+        })
     }
 
     /// Like [`Self::open`], but creates the directory if it does not exist.
@@ -252,6 +262,16 @@ impl Archive {
         Ok(index)
     }
 
+    /// As [`Self::index`], without the entries. A file is only read once for this.
+    pub(super) async fn index_head(&self, path: &str) -> anyhow::Result<Index> {
+        if let Some(head) = self.heads.lock().get(path) {
+            return Ok(head.clone());
+        }
+        let head = Index { manifests: Vec::new(), ..self.index(path).await? };
+        self.heads.lock().insert(path.to_owned(), head.clone());
+        Ok(head)
+    }
+
     async fn read(&self, path: &Path) -> anyhow::Result<Bytes> {
         let unreadable = || format!("cannot read {self}/{path}");
         let reading = Reading::start(&self.store, path.clone()).await.map_err(plain).with_context(unreadable)?;
@@ -266,6 +286,7 @@ impl Archive {
 
     /// Writes a JSON document.
     pub(super) async fn put(&self, path: &str, document: &impl Serialize) -> anyhow::Result<()> {
+        self.heads.lock().remove(path);
         let location = Path::from(path);
         let bytes = PutPayload::from(serde_json::to_vec(document)?);
         let mut put = self.writer().put(&location, bytes.clone()).await;
