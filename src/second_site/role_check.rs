@@ -94,10 +94,12 @@ impl RoleCheck {
                     return Ok(action);
                 }
                 self.site.learn(&self.record, &other.terms).await?;
-                unnoticed = if self.is_take_over_unnoticed(other)? { unnoticed + 1 } else { 0 };
+                // A repeated take-over begins a new lead without restarting this work.
+                let record = self.site.reread(&self.record)?;
+                unnoticed = if self.is_take_over_unnoticed(&record, other)? { unnoticed + 1 } else { 0 };
                 // A site without any claim would accept it now, for example because it was restored since.
                 let is_due = unnoticed == ANSWERS_BEFORE_NOTICE || (unnoticed > 0 && other.claims().is_empty());
-                if is_due && let Err(error) = self.link.announce_take_over(self.record.standing.lead.number).await {
+                if is_due && let Err(error) = self.link.announce_take_over(record.standing.lead.number).await {
                     tracing::info!(follow = self.link.follow.name, %error, "the former primary has not given way");
                 }
             }
@@ -110,17 +112,17 @@ impl RoleCheck {
     }
 
     /// Whether both sites take pushes for some repositories after a take-over here.
-    fn is_take_over_unnoticed(&self, other: &SiteInfo) -> Result<bool, FollowError> {
-        let mut led = self.record.scope.clone();
-        match &self.record.role {
+    fn is_take_over_unnoticed(&self, record: &FollowRecord, other: &SiteInfo) -> Result<bool, FollowError> {
+        let mut led = record.scope.clone();
+        match &record.role {
             FollowRole::Leading => {}
             FollowRole::Superseded { scope, .. } => led.0.retain(|pattern| !scope.covers(pattern)),
             _ => return Ok(false),
         }
-        Ok(self.record.source.is_some()
+        Ok(record.source.is_some()
             && other.terms.level >= level::TAKE_OVER_NOTICES
             && other.takes_pushes(self.link.own, &led)
-            && self.here.registry.is_announced(&self.record)?)
+            && self.here.registry.is_announced(record)?)
     }
 
     /// The action that an answer of the other site calls for, if any.

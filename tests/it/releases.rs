@@ -282,6 +282,15 @@ async fn meaning(client: &Client) -> Result<BTreeMap<String, String>> {
 
 /// A response without what differs from one moment to the next, or depends on the time.
 fn steady(mut value: Value) -> Value {
+    // Which rules object is a promise, but not their words.
+    if let Some(refusal) = value.get_mut("refusal") {
+        *refusal = json!(!refusal.is_null());
+    }
+    for policy in value.get_mut("policies").and_then(Value::as_array_mut).into_iter().flatten() {
+        let findings = policy["findings"].as_array().into_iter().flatten();
+        let rules = findings.map(|finding| (finding["rule"].to_string(), finding["effect"].to_string()));
+        policy["findings"] = json!(BTreeMap::from_iter(rules));
+    }
     if let Some(object) = value.as_object_mut() {
         object.retain(|name, _| !["revision", "time", "deletes_from"].contains(&name.as_str()));
         object.values_mut().for_each(|inner| *inner = steady(inner.take()));

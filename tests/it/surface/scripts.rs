@@ -235,7 +235,13 @@ impl Shell {
         let output = timeout(COMMAND_TIMEOUT, process.output()).await.with_context(|| line.clone())??;
         let stdout = String::from_utf8(output.stdout)?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.code() == Some(status), "{line}: {}, wanted {status}\n{stdout}{stderr}", output.status);
+        // Release 0.17 exits with 0 if a result is incomplete.
+        let is_former_success = status == 3 && output.status.success() && self.program != binary()?;
+        ensure!(
+            output.status.code() == Some(status) || is_former_success,
+            "{line}: {}, wanted {status}\n{stdout}{stderr}",
+            output.status
+        );
         ensure!(awaited.is_none_or(|text| stdout.contains(text)), "{line}: wanted {awaited:?} in {stdout}");
 
         let mut lines = vec![format!("{command}: exit status {status}")];
