@@ -3,8 +3,8 @@
 use flotilla_raft::names::SCANS;
 use flotilla_raft::second_site::FollowScope;
 use flotilla_raft::{DocumentKind, DocumentName, Registry, Sharing};
-use flotilla_storage::StorageError;
 use flotilla_storage::planted::Bug;
+use flotilla_storage::{Digest, StorageError};
 
 use super::block::Block;
 use super::delegation::is_retention;
@@ -160,12 +160,13 @@ impl Merge<'_> {
                            use `flotilla edit scanner`";
             warnings.push(warning.to_owned());
         }
-        if !origin.is_backup()
-            && new.signers.keys().chain(own.signers.keys()).any(|key| !keys.signers.contains_key(key))
-        {
+        let is_revoked = |key: &Digest| keys.has_revoked(*key);
+        if own.signers.keys().any(is_revoked) {
             warnings.push(
                 "a key that is removed from former_keys is revoked for good, and its scans do not count".to_owned(),
             );
+        } else if new.signers.keys().any(is_revoked) {
+            warnings.push("this version has a key that was revoked for good, so that key is left out".to_owned());
         }
         let merged = keys.text(self.level)?;
         // The author's own text has their comments.

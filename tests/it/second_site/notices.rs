@@ -2,11 +2,12 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::cluster::Cluster;
+use chaos_tests::wait::until_ok;
 
 use super::retention::{on_former_sites, upgrade};
 use super::scanner_keys::await_copying;
 use super::teams::status_says;
-use super::{APP, catch_up, follow, on_sites, status_when};
+use super::{APP, catch_up, follow, on_sites, single, status_when};
 use crate::fixture::{SOON, push_small, succeeds, tags_of};
 
 const SCOPE: &str = "repositories: [team/**]";
@@ -50,7 +51,7 @@ fn one_command_overrules_a_replica_which_cannot_stop_the_primary_again() -> Resu
         succeeds(a, &["follow", "take-over", "--yes"]).await?;
         status_when(b, |status| status["takes_pushes"] == false).await?;
 
-        let query = format!("follower={}&repositories=**&accounts=false&level=11&number=99", "1".repeat(32));
+        let query = format!("follower={}&repositories=team/**&accounts=false&level=11&number=99", "1".repeat(32));
         a.client().post(&format!("/api/v1/source/take-over?{query}")).await?.expect(&[409])?;
         push_small(a, APP, "v2").await.map(drop)
     })
@@ -60,7 +61,7 @@ fn one_command_overrules_a_replica_which_cannot_stop_the_primary_again() -> Resu
 fn a_primary_with_a_follow_document_only_believes_the_site_that_it_asks() -> Result<()> {
     on_sites(async |a, b| {
         super::bad_days::pair(a, b, SCOPE).await?;
-        let query = format!("follower={}&repositories=**&accounts=false&level=11&number=99", "1".repeat(32));
+        let query = format!("follower={}&repositories=team/**&accounts=false&level=11&number=99", "1".repeat(32));
         a.client().post(&format!("/api/v1/source/take-over?{query}")).await?.expect(&[409])?;
         ensure!(upload_status(a, APP).await? == 202);
         Ok(())
@@ -81,12 +82,19 @@ fn a_deleted_document_or_one_for_other_repositories_does_not_keep_the_primary_fr
         Ok(())
     })?;
     on_sites(async |a, b| {
-        super::bad_days::pair(a, b, "repositories: [team/part/**]").await?;
-        follow(b, a, SCOPE).await?;
-        await_copying(a, b).await?;
-        succeeds(b, &["follow", "take-over", "--yes"]).await?;
-        status_says(a, "pushes to team/** have stopped").await?;
-        ensure!(upload_status(a, APP).await? == 403 && upload_status(a, "team/part/app").await? == 403);
+        let third = &Cluster::start(single()).await?;
+        push_small(third, "team/part/app", "v1").await?;
+        follow(a, third, "repositories: [team/part/**]").await?;
+        catch_up(a, &third.client()).await?;
+        fail_over(a, b).await?;
+        ensure!(upload_status(a, APP).await? == 403);
+
+        push_small(third, "team/part/app", "v2").await?;
+        until_ok(SOON, "it still follows the third site", async || {
+            ensure!(tags_of(&a.client(), "team/part/app").await? == ["v1", "v2"]);
+            Ok(())
+        })
+        .await?;
         Ok(())
     })
 }
