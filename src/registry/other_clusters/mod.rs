@@ -1,5 +1,5 @@
 //! Other Kubernetes clusters, which report what they run (docs/adr/0026). Sites that follow this one do that, too
-//! ([`followers`]), and [`contacts`] knows when each site was last heard from.
+//! ([`replicas`]), and [`contacts`] knows when each site was last heard from.
 //!
 //! The images of these clusters are in the state. The time of each cluster's last report is only in the memory of the
 //! nodes, which exchange it, so a report without changes writes nothing. If all nodes forget that time, retention waits
