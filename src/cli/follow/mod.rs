@@ -205,9 +205,7 @@ impl TakeOver {
         }
         if before.state != FollowState::Leading {
             say("Once the sites reach each other, the other one stops taking pushes for these repositories.");
-            say(
-                "If it does not, because it was set up with a third site or has overruled this one, `flotilla status` here warns.",
-            );
+            say("If it keeps taking pushes, `flotilla status` at this site reports that.");
         }
         if !self.consent.yes && before.state != FollowState::Leading {
             say_answer(&before, false, what_is_here)?;
@@ -217,8 +215,10 @@ impl TakeOver {
             FollowState::Leading => {
                 "This site already takes pushes. If the other one does too, it now gives way.".to_owned()
             }
-            // It has never followed.
-            _ if before.last_contact.is_none() && before.revision.is_none() => "This site takes pushes now.".to_owned(),
+            // It was the primary, so it lacks nothing that it could name.
+            FollowState::Stopped if before.last_contact.is_none() && before.revision.is_none() => {
+                "This site takes pushes now.".to_owned()
+            }
             _ => taken_over(status),
         };
         let former = self.clusters().await;

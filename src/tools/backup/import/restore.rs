@@ -231,7 +231,7 @@ impl Import {
         ensure!(
             !self.unless_in_use,
             "nothing was restored, because this cluster is neither new nor being restored. To bring back single \
-                 repositories, import them with --repository (docs/backup.md)"
+             repositories, import them with --repository (docs/backup.md)"
         );
         ensure!(!self.must_restore(), "this cluster is not new: check --url, or add --restore");
         if self.has_made(&backup).await? {
