@@ -25,7 +25,7 @@ mod person;
 mod private_caches;
 mod refusals;
 mod restoring;
-mod robots;
+pub(crate) mod robots;
 mod sign_on;
 pub(crate) mod token;
 mod token_refusal;

@@ -8,8 +8,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::accounts::Accounts;
 use super::{Access, Client, Login, LoginError, token};
-use crate::documents::account::user_name;
-use crate::values::timestamp::{duration, expiry};
+use crate::documents::account::{RobotToken, user_name};
+use crate::values::timestamp::{duration, expiry, rfc3339};
 
 /// How long before its expiry the log mentions a robot's token.
 const ANNOUNCED: Duration = Duration::from_secs(14 * DAY.as_secs());
@@ -81,6 +81,13 @@ impl Access {
             announced.insert(robot, Instant::now());
         }
     }
+}
+
+/// A new token for a robot, and what its document says about it. Without a `lifetime`, it never expires.
+pub(crate) fn new_token(lifetime: Option<Duration>, now: Duration) -> (String, RobotToken) {
+    let (token, sha256) = token::new_robot_token();
+    let expires = lifetime.map(|lifetime| rfc3339((now + lifetime).as_millis() as u64));
+    (token, RobotToken { sha256, expires })
 }
 
 fn hash(token: &str) -> [u8; 32] {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::documents::unconfirmed::replica_warning;
-use super::documents::{change, put_all, refused, text_at, unavailable};
+use super::documents::{Terms, change, put_on_terms, refused, text_at, unavailable};
 use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::access::passwords::hashed;
@@ -210,7 +210,7 @@ async fn change_password(
         let changed = hashed(&new).and_then(|hash| User::with_password(&text, hash));
         parse_stored(&changed.map_err(refused)?).map_err(refused)
     });
-    let changes = put_all(&node, documents.await?, Some(revision)).await?;
+    let changes = put_on_terms(&node, documents.await?, Vec::new(), Terms::at(Some(revision))).await?;
     let revision = changes.first().map_or(revision, |change| change.revision);
     let unconfirmed = node.consensus.wait_applied_everywhere(revision).await;
     Ok(at_revision(revision, Freshness::Current, &AccountChanged { revision, unconfirmed }))

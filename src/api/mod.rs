@@ -78,7 +78,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     source::configure(routes);
     documents::configure(routes);
     routes.service(blocks::plan_block);
-    routes.service(blocks::former_tags::blocked_tags);
+    routes.service(blocks::former_tags::blocked_tags).service(blocks::former_tags::import_block);
     running::configure(routes);
     routes.service(audit::search_audit);
     routes.service(tags::tag_history).service(tags::roll_back_tag).service(transaction::transact).service(watch::watch);

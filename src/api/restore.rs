@@ -16,6 +16,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::query;
 use crate::node::Node;
+use crate::node::auditing::Auditing;
 
 /// The most repositories in one step, and on one page.
 pub(crate) const REPOSITORIES_MAX: usize = 1000;
@@ -192,9 +193,10 @@ async fn abandon_restore(node: web::Data<Node>) -> Result<HttpResponse, HttpErro
 /// Marks a gap in the audit log that ends now, because all disks have gone back to snapshots.
 #[cfg_attr(test, utoipa::path(responses((status = 204, description = "Done"))))]
 #[post("/api/v1/restore/gap")]
-async fn mark_gap() -> HttpResponse {
-    // The audit log makes the gap when it records this request, as it does for the start of a restore.
-    HttpResponse::NoContent().finish()
+async fn mark_gap(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+    let auditing = Auditing::of(&node).ok_or_else(|| HttpError::conflict("with auth = off, there is no audit log"))?;
+    auditing.mark_gap().await.map_err(|error| HttpError::unavailable(format!("{error:#}")))?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 async fn take_step(node: &Node, run: u64, step: RestoreStep) -> Result<HttpResponse, HttpError> {

@@ -15,8 +15,7 @@ use crate::access::audit::AuditRecord;
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
 use crate::api::documents::DocumentChanges;
-use crate::client::api::{self, Node};
-use crate::client::blocks::update;
+use crate::client::api::{self, Failure, Node};
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
 use crate::documents::scanner::SCANNER;
@@ -175,17 +174,7 @@ impl BlockCommand {
 
     /// Writes the block and prints the change. The inner error names the nodes that have not confirmed it.
     async fn write(&self, plan: &BlockPlan) -> anyhow::Result<anyhow::Result<()>> {
-        let name = Block::name_for(&plan.image);
-        let merged = |current: Option<Block>| {
-            let mut block = plan.block(&self.reason);
-            if let Some(current) = current {
-                block.widen(&current);
-            }
-            Some(block.text())
-        };
-        // The same text changes nothing, so it may be sent again while a leader is elected.
-        let answer = api::with_retries(async || update(&self.node, &name, "", &merged).await).await?;
-        Ok(tell_changes(&answer.expect("there is always a text to write").json().await?))
+        Ok(tell_changes(&add(&self.node, &plan.block(&self.reason)).await?))
     }
 
     async fn show(&self, plan: &BlockPlan) {
@@ -255,6 +244,17 @@ impl BlockCommand {
         let unknown = unreachable.into_iter().map(|name| format!("perhaps others: {name} did not answer"));
         Ok(times.into_iter().map(line).chain(earlier).chain(unknown).collect())
     }
+}
+
+/// Adds a block. The node keeps what an active one with the same name stops.
+pub(super) async fn add(node: &Node, block: &Block) -> anyhow::Result<DocumentChanges> {
+    let fill = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT).body(block.text());
+    // The same text changes nothing, so it may be sent again while a leader is elected.
+    let response = api::with_retries(async || {
+        let response = node.open(Method::PUT, "/api/v1/documents?widen=true", fill).await;
+        api::succeeded(response.map_err(Failure::Temporary)?).await
+    });
+    Ok(response.await?.json().await?)
 }
 
 fn version_line(PlannedVersion { digest, since, current, blocked }: &PlannedVersion) -> String {

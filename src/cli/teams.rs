@@ -7,7 +7,7 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 
 use crate::api::account::{OwnedTeam, Profile};
 use crate::client::api::{self, Node};
-use crate::documents::access::AccessRules;
+use crate::documents::access::{AccessRules, example_rule};
 use crate::documents::source::source_in;
 use crate::documents::teams::Teams;
 
@@ -96,7 +96,7 @@ pub(super) fn check_no_source(name: &DocumentName, stored: &str) -> anyhow::Resu
 }
 
 /// A team with owners, if the client owns it or may read the delegations.
-pub(super) async fn find(node: &Node, name: &str) -> Option<OwnedTeam> {
+async fn find(node: &Node, name: &str) -> Option<OwnedTeam> {
     if let Ok(Some(owner)) = TeamOwner::of(node).await
         && let Some(team) = owner.teams.into_iter().find(|team| team.name == name)
     {
@@ -125,20 +125,12 @@ pub(super) async fn skeleton(node: &Node, name: &DocumentName) -> Option<String>
 }
 
 fn skeleton_of(kind: DocumentKind, team: &OwnedTeam) -> String {
+    let path = team.paths.first().unwrap_or(&team.name);
     let rule = match kind {
-        DocumentKind::Access => example_rule(team, "user:NAME"),
-        _ => format!("- {{repositories: \"{}\", keep_newest: 20, keep_tags: [\"v*\"]}}", example_pattern(team)),
+        DocumentKind::Access => example_rule("user:NAME", path),
+        _ => format!("{{repositories: \"{path}/**\", keep_newest: 20, keep_tags: [\"v*\"]}}"),
     };
-    format!("kind: {kind}\nname: {}\nrules:\n# {rule}\n", team.name)
-}
-
-/// An access rule that lets a client push to a team's repositories.
-pub(super) fn example_rule(team: &OwnedTeam, who: &str) -> String {
-    format!("- {{who: [\"{who}\"], may: push, repositories: [\"{}\"]}}", example_pattern(team))
-}
-
-fn example_pattern(team: &OwnedTeam) -> String {
-    format!("{}/**", team.paths.first().unwrap_or(&team.name))
+    format!("kind: {kind}\nname: {}\nrules:\n# - {rule}\n", team.name)
 }
 
 fn limited(request: RequestBuilder) -> RequestBuilder {

@@ -454,6 +454,11 @@ fn is_subject(text: &str) -> bool {
     }
 }
 
+/// An access rule that lets a client push below a path.
+pub(crate) fn example_rule(who: &str, path: &str) -> String {
+    format!("{{who: [\"{who}\"], may: push, repositories: [\"{path}/**\"]}}")
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

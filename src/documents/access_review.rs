@@ -8,7 +8,7 @@ use flotilla_raft::{Actor, DocumentKind, DocumentName, DocumentVersion, Registry
 use flotilla_storage::StorageError;
 
 use super::Document;
-use super::access::{AccessRules, subjects};
+use super::access::{AccessRules, example_rule, subjects};
 use super::account::{Robot, team_in};
 use super::content::DocumentContent;
 use super::in_force::InForce;
@@ -37,6 +37,8 @@ pub(crate) struct ChangeAuthor<'a> {
     pub(crate) owned: Option<&'a Teams>,
     /// Whether the new texts were made from those in force, so that they replace nothing by accident.
     pub(crate) has_read: bool,
+    /// Whether the change may only create documents.
+    pub(crate) only_creates: bool,
 }
 
 /// The rules and teams around a change.
@@ -104,6 +106,11 @@ impl<'a> AccessReview<'a> {
             DocumentKind::Access if name.is_default() => self.review_owners(&mut found.warnings)?,
             _ => {}
         }
+        if let DocumentContent::Robot(robot) = after
+            && self.author.only_creates
+        {
+            found.notes.extend(self.missing_rule(robot)?);
+        }
         for list in [&mut found.warnings, &mut found.notes] {
             if list.len() > WARNINGS_MAX {
                 let more = list.split_off(WARNINGS_MAX).len();
@@ -111,6 +118,21 @@ impl<'a> AccessReview<'a> {
             }
         }
         Ok(found)
+    }
+
+    /// Says how the new robot of a team gets rights, unless a rule names it.
+    fn missing_rule(&self, robot: &Robot) -> Result<Option<String>, StorageError> {
+        let Some(team) = robot.team.as_ref().and_then(|team| self.teams.get(team)) else { return Ok(None) };
+        let subject = Actor::Robot(&robot.name).to_string();
+        let in_force = self.in_force.access(self.registry)?;
+        if self.new_rules.values().chain([&in_force]).any(|rules| rules.subjects().contains(subject.as_str())) {
+            return Ok(None);
+        }
+        Ok(Some(format!(
+            "it has no rights until a rule names it. With `flotilla edit access/{}`, add one like {}",
+            team.name,
+            example_rule(&subject, team.paths.iter().next().unwrap_or(&team.name))
+        )))
     }
 
     /// The warnings about a text that takes back what others have changed by hand in a document of a team with owners.

@@ -8,6 +8,7 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::content::DocumentContent;
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
@@ -193,8 +194,11 @@ impl Robot {
         Ok(robot)
     }
 
-    /// Adds a token as the newest one. The oldest ends if there are too many.
-    pub(crate) fn add_token(&mut self, token: RobotToken) {
+    /// Adds a token as the newest one. That revokes the oldest if there are too many, or all others if it `is_only`.
+    pub(crate) fn add_token(&mut self, token: RobotToken, is_only: bool) {
+        if is_only {
+            self.tokens.clear();
+        }
         self.tokens.push(token);
         let excess = self.tokens.len().saturating_sub(TOKENS_MAX);
         self.tokens.drain(..excess);
@@ -257,11 +261,7 @@ pub(crate) fn team_in(text: &str) -> Option<String> {
 
 /// The password or the tokens in a document; `None` if it is no valid account.
 pub(crate) fn secrets_in(name: &DocumentName, text: &str) -> Option<Vec<AccountSecret>> {
-    match name.kind() {
-        DocumentKind::User => Some(vec![User::parse(text).ok()?.secret()]),
-        DocumentKind::Robot => Some(Robot::parse(text).ok()?.secrets()),
-        _ => None,
-    }
+    DocumentContent::granting(name, Some(text)).secrets()
 }
 
 /// The fingerprints of the hash of an account's password or token. Backups have them, so their form is permanent.

@@ -1,19 +1,15 @@
-//! The commands that change accounts and revocations. Apply parses no document, so they say which secrets each one has.
+//! The commands that revoke passwords and tokens, and the records of these.
 
 use anyhow::{Context as _, ensure};
 use flotilla_raft::command::{AccountsChange, DocumentBatch};
 use flotilla_raft::restore::RestoreStage;
-use flotilla_raft::secrets::{
-    AccountOrigin, Fingerprint, HeldSecrets, RevocationRecord, RevocationRecords, SecretTerms, affects_secrets,
-};
-use flotilla_raft::{Command, Consensus, DocumentChange, DocumentKind, Registry, WholeState as _};
+use flotilla_raft::secrets::{AccountOrigin, Fingerprint, RevocationRecord, RevocationRecords, SecretTerms};
+use flotilla_raft::{Command, Consensus, DocumentChange, WholeState as _};
 use flotilla_storage::StorageError;
 use flotilla_storage::planted::Bug;
 use tokio::sync::Mutex;
 use uuid::Uuid;
 
-use super::account::{is_account, secrets_in};
-use super::issuer::Issuer;
 use super::revocations::{NO_REVOCATIONS, Revocations, revocations_name};
 use super::secret_history::SecretHistory;
 use super::source::text_in_force;
@@ -24,39 +20,6 @@ const PART_WEIGHT: usize = 4000;
 
 /// Only one request of a node reads the history of all accounts.
 static ADOPTING: Mutex<()> = Mutex::const_new(());
-
-/// The command that puts and deletes documents of any kinds.
-///
-/// # Errors
-/// There is no quorum, or the data is damaged.
-pub(crate) async fn command(
-    consensus: &Consensus,
-    documents: DocumentBatch,
-    terms: SecretTerms,
-) -> anyhow::Result<Command> {
-    let has_accounts = documents.changes.iter().any(|change| affects_secrets(&change.name));
-    // No other command has this condition without the rules.
-    let has_bare_condition = documents.retention_revision.is_some() && documents.space.is_none();
-    if !has_accounts && !has_bare_condition {
-        return Ok(super::plain_command(documents));
-    }
-    Ok(Command::ChangeAccounts(Box::new(change(consensus, documents, terms).await?)))
-}
-
-/// The content of [`Command::ChangeAccounts`] for these documents.
-///
-/// # Errors
-/// There is no quorum, or the data is damaged.
-pub(crate) async fn change(
-    consensus: &Consensus,
-    documents: DocumentBatch,
-    terms: SecretTerms,
-) -> anyhow::Result<AccountsChange> {
-    adopt(consensus).await?;
-    let registry = consensus.registry().clone();
-    let change = AccountsChange { terms, now_ms: consensus.now_ms(), ..AccountsChange::default() };
-    blocking(move || describe(&registry, documents, change)).await?
-}
 
 /// Who ends the tokens of a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,54 +142,9 @@ pub(crate) async fn adopt(consensus: &Consensus) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Completes a change with its documents, and with what these say about secrets. Does blocking I/O.
-fn describe(
-    registry: &Registry,
-    documents: DocumentBatch,
-    mut change: AccountsChange,
-) -> anyhow::Result<AccountsChange> {
-    for DocumentChange { name, text } in &documents.changes {
-        match (name.kind(), text) {
-            (_, Some(text)) if is_account(name) => {
-                let secrets = secrets_in(name, text).with_context(|| format!("{name} is invalid"))?;
-                change.held.push(HeldSecrets { account: name.clone(), secrets });
-            }
-            (_, None) if is_account(name) => {
-                change.held.push(HeldSecrets { account: name.clone(), secrets: Vec::new() })
-            }
-            (DocumentKind::Issuer, _) if ends_tokens(text_in_force(registry, name)?.as_deref(), text.as_deref()) => {
-                change.revoked.push(name.to_string());
-            }
-            (DocumentKind::Revocations, Some(text)) => change.ended = Revocations::parse(text)?.records(),
-            _ => {}
-        }
-    }
-    Ok(AccountsChange { documents, ..change })
-}
-
-/// Whether a change of an issuer ends the personal tokens of all its users. They must not return with the former version.
-fn ends_tokens(former: Option<&str>, new: Option<&str>) -> bool {
-    let Some(Ok(former)) = former.map(Issuer::parse) else { return false };
-    // CI jobs have no personal tokens, and a revocation would refuse those of their own tokens that lack `iat`.
-    if former.login.is_none() {
-        return false;
-    }
-    let Some(Ok(new)) = new.map(Issuer::parse) else { return true };
-    new.login.is_none() || former.terms(&[]) != new.terms(&[])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_issuer_ends_all_tokens_if_it_is_deleted_or_names_other_people() {
-        let former = "{kind: issuer, name: corp, url: 'https://sso.example', audience: flotilla, login: {}}";
-        let ends = |old: &str, new: &str| ends_tokens(Some(former), Some(&former.replace(old, new)));
-        assert!(ends_tokens(Some(former), None) && ends("sso.", "other.") && ends(", login: {}", ""));
-        assert!(!ends_tokens(None, Some(former)) && !ends("{}", "{token_lifetime: 1d}"));
-        assert!(!ends_tokens(Some(&former.replace(", login: {}", "")), None));
-    }
 
     #[test]
     fn parts_have_all_records_and_a_limited_size() {

@@ -147,8 +147,18 @@ impl Block {
         })
     }
 
+    /// Whether it can be widened to stop everything that another block does. A block without digests stops its tag whatever
+    /// that points at, and would no longer do so with a digest.
+    pub(super) fn can_take(&self, other: &Self) -> bool {
+        let digests: BTreeSet<_> = self.digests.iter().chain(&other.digests).collect();
+        self.image == other.image
+            && self.stops_any_digest() == other.stops_any_digest()
+            && self.digests.is_empty() == other.digests.is_empty()
+            && digests.len() <= DIGESTS_MAX
+    }
+
     /// Adds the digests and former tags of another block. Returns whether any was new.
-    pub(crate) fn widen(&mut self, other: &Self) -> bool {
+    pub(super) fn widen(&mut self, other: &Self) -> bool {
         let before = (self.digests.len(), self.former_tags().count());
         self.digests = Vec::from_iter(self.digests.iter().chain(&other.digests).copied().collect::<BTreeSet<_>>());
         self.add_former_tags(other.former_tags().cloned());
@@ -199,6 +209,16 @@ impl Block {
             last.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
         format!("{}-{:.8}", words.join("-"), Digest::of(Algorithm::Sha256, image.as_bytes()).hex())
     }
+}
+
+/// The warning about former tags that do not fit into a block, if there are any.
+pub(crate) fn no_room_warning(left_out: &[FormerTag]) -> Option<String> {
+    let first = left_out.first()?;
+    Some(format!(
+        "pods may use tags that have named its image without a digest: the block has no room for {} of them, from {first} on; \
+         block them as NAME:TAG@DIGEST",
+        left_out.len()
+    ))
 }
 
 /// What an operator asks to block.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_raft::rules::{RuleSet, SpaceRules};
+use flotilla_raft::rules::RuleSet;
 use flotilla_raft::secrets::AccountSecret;
 use flotilla_raft::{DocumentKind, DocumentName};
 
@@ -12,12 +12,15 @@ use super::block::Block;
 use super::follow::Follow;
 use super::hook::Hook;
 use super::issuer::Issuer;
+use super::retention::RetentionRules;
+use super::revocations::Revocations;
+use super::scanner::ScannerKeys;
 
 /// The parts of a document that are needed on its way into the log.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum DocumentContent {
     Settings(Box<RuleSet>),
-    Retention(Box<SpaceRules>),
+    Retention(Arc<RetentionRules>),
     Access(Arc<AccessRules>),
     User(Arc<User>),
     Robot(Arc<Robot>),
@@ -25,6 +28,8 @@ pub(crate) enum DocumentContent {
     Block(Arc<Block>),
     Hook(Arc<Hook>),
     Follow(Arc<Follow>),
+    Revocations(Arc<Revocations>),
+    Scanner(Arc<ScannerKeys>),
     /// Another kind, or a version that is missing or unreadable.
     #[default]
     Other,

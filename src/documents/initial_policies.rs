@@ -8,6 +8,8 @@ use flotilla_raft::{Consensus, DocumentCondition, DocumentKind, Task, WholeState
 use uuid::Uuid;
 
 use super::Document;
+use super::in_force::InForce;
+use super::proposal::Proposal;
 
 /// The pause between attempts.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -48,7 +50,10 @@ async fn put_once(consensus: &Consensus, request_id: Uuid, policies: &[Document]
     }
     let level = policies.iter().map(|policy| policy.level).max().unwrap_or_default();
     ensure!(consensus.reaches_level(level).await, "some nodes run an earlier release, which cannot read them");
-    let command = super::put(policies.to_vec(), Some(DocumentCondition::FirstOfKind));
+    let condition = Some(DocumentCondition::FirstOfKind);
+    let proposal = Proposal { put: policies.to_vec(), condition, ..Proposal::default() };
+    // The command for policies depends on no other document.
+    let command = proposal.command(consensus, &InForce::default()).await?;
     let answer = consensus.propose(request_id, command).await?;
     answer.result?;
     tracing::info!(policies = policies.len(), revision = answer.revision, "applied the initial policies");

@@ -2,18 +2,19 @@
 
 use flotilla_raft::names::SCANS;
 use flotilla_raft::second_site::FollowScope;
-use flotilla_raft::{DocumentKind, DocumentName, Registry, Sharing};
+use flotilla_raft::{DocumentName, Registry, Sharing};
 use flotilla_storage::planted::Bug;
-use flotilla_storage::{Digest, StorageError};
+use flotilla_storage::{Algorithm, Digest};
 
-use super::block::Block;
+use super::block::{Block, no_room_warning};
+use super::content::DocumentContent;
 use super::delegation::is_retention;
 use super::in_force::InForce;
 use super::retention_copy::CopyReach;
 use super::revocations::Revocations;
 use super::scanner::ScannerKeys;
 use super::source::text_in_force;
-use super::{InvalidDocument, retention_copy};
+use super::{ChangeError, Document, retention_copy};
 
 /// Where a version comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub(crate) enum Origin {
     Person,
     /// Somebody has made it from the version in force.
     Edit,
+    /// Somebody blocks an image, whether it has a block already or not.
+    Blocking,
     /// It is an earlier version at this site.
     Rollback,
     /// A source declares it, such as a directory in Git.
@@ -50,15 +53,6 @@ impl Origin {
     }
 }
 
-/// Why a version cannot be stored.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MergeError {
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    Invalid(#[from] InvalidDocument),
-}
-
 /// The site at which versions arrive.
 pub(crate) struct Merge<'a> {
     pub(crate) registry: &'a Registry,
@@ -70,36 +64,36 @@ pub(crate) struct Merge<'a> {
     pub(crate) now_ms: u64,
 }
 
+/// Whether what is stored for a document depends on the version in force. Apply must then refuse it if that has changed.
+pub(crate) fn depends_on_stored(name: &DocumentName) -> bool {
+    name.sharing() == Sharing::GrowOnly || is_retention(name)
+}
+
 impl Merge<'_> {
-    /// The text to store for a version; `None` if the document stays as it is. Adds what its author should know to `warnings`.
-    pub(crate) fn text(
-        &self,
-        name: &DocumentName,
-        text: String,
-        origin: Origin,
-        warnings: &mut Vec<String>,
-    ) -> Result<Option<String>, MergeError> {
-        match (name.sharing(), origin) {
-            (Sharing::GrowOnly, _) => match name.kind() {
-                DocumentKind::Revocations => self.revocations(name, text).map(Some),
-                DocumentKind::Scanner => self.scanner_keys(text, origin, warnings),
-                _ => self.block(name, text, origin),
-            },
-            (Sharing::Local, Origin::Primary { .. }) | (_, Origin::OtherSite) => Ok(None),
-            (Sharing::Mirrored, Origin::Primary { is_newer }) if is_retention(name) => {
+    /// What to store for a version, with warnings for its author; `None` if the document stays as it is.
+    pub(crate) fn document(&self, mut document: Document, origin: Origin) -> Result<Option<Document>, ChangeError> {
+        let Document { name, text, content, warnings, .. } = &mut document;
+        let merged = match (name.sharing(), origin, &*content) {
+            (Sharing::GrowOnly, _, DocumentContent::Revocations(new)) => Some(self.revocations(name, new, text)?),
+            (Sharing::GrowOnly, _, DocumentContent::Scanner(new)) => self.scanner_keys(new, text, origin, warnings)?,
+            (Sharing::GrowOnly, _, DocumentContent::Block(new)) => Some(self.block(name, new, text, origin, warnings)?),
+            (Sharing::GrowOnly, ..) => return Err(ChangeError::invalid(format_args!("{name} cannot be merged"))),
+            (Sharing::Local, Origin::Primary { .. }, _) | (_, Origin::OtherSite, _) => None,
+            (Sharing::Mirrored, Origin::Primary { is_newer }, DocumentContent::Retention(_)) => {
                 let own = text_in_force(self.registry, name)?;
                 if own.is_some() && Bug::KeepOwnRetention.is_planted() {
                     return Ok(None);
                 }
-                Ok(Some(retention_copy::copy(&text, own.as_deref(), is_newer, self.followed)))
+                Some(retention_copy::copy(text, own.as_deref(), is_newer, self.followed))
             }
-            _ if is_retention(name) && !origin.is_backup() => self.own_retention(name, &text).map(Some),
-            _ => Ok(Some(text)),
-        }
+            (_, _, DocumentContent::Retention(_)) if !origin.is_backup() => Some(self.own_retention(name, text)?),
+            _ => return Ok(Some(document)),
+        };
+        Ok(merged.map(|text| document.rewritten(text)).transpose()?)
     }
 
     /// A new version does not end a pause, because it may come from an owner or from Git.
-    fn own_retention(&self, name: &DocumentName, text: &str) -> Result<String, MergeError> {
+    fn own_retention(&self, name: &DocumentName, text: &str) -> Result<String, ChangeError> {
         let reach = text_in_force(self.registry, name)?.and_then(|own| CopyReach::in_text(&own));
         Ok(match reach {
             Some(reach) if self.in_force.paused_retention(self.registry)?.iter().any(|team| team == name.name()) => {
@@ -109,22 +103,64 @@ impl Merge<'_> {
         })
     }
 
-    /// Another site can only widen a block of this one. A person can also narrow it.
-    fn block(&self, name: &DocumentName, text: String, origin: Origin) -> Result<Option<String>, MergeError> {
-        if !matches!(origin, Origin::OtherSite | Origin::Primary { is_newer: false }) {
-            return Ok(Some(text));
+    /// A person can narrow a block, and a primary its copy. Everything else only widens it.
+    fn block(
+        &self,
+        name: &DocumentName,
+        new: &Block,
+        text: &str,
+        origin: Origin,
+        warnings: &mut Vec<String>,
+    ) -> Result<String, ChangeError> {
+        let replaces = match origin {
+            Origin::Person | Origin::Edit | Origin::Rollback | Origin::Git => true,
+            Origin::Primary { is_newer } => is_newer,
+            Origin::Backup | Origin::Restore { .. } => Bug::ImportReplacesBlocks.is_planted(),
+            Origin::Blocking | Origin::OtherSite => false,
+        };
+        let stored = if replaces { None } else { text_in_force(self.registry, name)? };
+        let Some(stored) = stored else { return Ok(text.to_owned()) };
+        let mut own = Block::parse(&stored)?;
+        if origin == Origin::Blocking {
+            // The new block has the current reason, and knows whether its tag is resolved.
+            let mut block = new.clone();
+            block.widen(&own);
+            return Ok(block.text());
         }
-        let Some(own) = text_in_force(self.registry, name)? else { return Ok(Some(text)) };
-        let mut block = Block::parse(&own)?;
-        Ok(if block.widen(&Block::parse(&text)?) { Some(block.text()) } else { None })
+        if origin.is_backup() && !own.can_take(new) {
+            return self.block_under_another_name(new, origin, warnings);
+        }
+        let is_wider = own.widen(new);
+        warnings.extend(no_room_warning(&own.add_former_tags(new.former_tags().cloned())));
+        Ok(if is_wider { own.text() } else { stored })
+    }
+
+    /// Stores a block of a backup whose name is taken by one that blocks something else.
+    fn block_under_another_name(
+        &self,
+        block: &Block,
+        origin: Origin,
+        warnings: &mut Vec<String>,
+    ) -> Result<String, ChangeError> {
+        let hash = Digest::of(Algorithm::Sha256, block.clone().without_former_tags().text().as_bytes());
+        let mut renamed = block.clone();
+        renamed.name = format!("restored-{:.16}", hash.hex());
+        let Document { name, text, .. } = Document::parse(1, &renamed.text())?;
+        match text_in_force(self.registry, &name)?.map(|stored| Block::parse(&stored)).transpose()? {
+            Some(other) if !other.can_take(&renamed) => Err(ChangeError::invalid(format_args!(
+                "{name} blocks something else: apply it under another name, and delete it"
+            ))),
+            _ => self.block(&name, &renamed, &text, origin, warnings),
+        }
     }
 
     /// An old backup or an old file must not make tokens valid again.
-    fn revocations(&self, name: &DocumentName, text: String) -> Result<String, MergeError> {
-        let new = Revocations::parse(&text)?;
-        let Some(old) = self.in_force.revocations(self.registry)? else { return Ok(text) };
+    fn revocations(&self, name: &DocumentName, new: &Revocations, text: &str) -> Result<String, ChangeError> {
+        let Some(old) = self.in_force.revocations(self.registry)? else { return Ok(text.to_owned()) };
         let merged = if !self.registry.has_adopted_accounts()? {
-            new.text_keeping(&old, self.now_ms).map_err(|error| InvalidDocument(format!("{error:#}")))?
+            new.clone()
+                .text_keeping(&old, self.now_ms)
+                .map_err(|error| ChangeError::invalid(format_args!("{error:#}")))?
         } else if new.adds_to(self.registry)? {
             // Apply adds it to the rows.
             None
@@ -132,24 +168,24 @@ impl Merge<'_> {
             // With the stored text, it counts as unchanged.
             text_in_force(self.registry, name)?
         };
-        Ok(merged.unwrap_or(text))
+        Ok(merged.unwrap_or_else(|| text.to_owned()))
     }
 
     fn scanner_keys(
         &self,
-        text: String,
+        new: &ScannerKeys,
+        text: &str,
         origin: Origin,
         warnings: &mut Vec<String>,
-    ) -> Result<Option<String>, MergeError> {
+    ) -> Result<Option<String>, ChangeError> {
         let own = self.in_force.scanner(self.registry)?.content;
-        let new = ScannerKeys::parse(&text)?;
         let mut keys = ScannerKeys::clone(&own);
         match origin {
-            Origin::Person | Origin::Rollback | Origin::Git => keys.apply(&new, false)?,
-            Origin::Edit => keys.apply(&new, true)?,
-            Origin::Backup | Origin::Restore { .. } => keys.add_backup(&new),
+            Origin::Person | Origin::Blocking | Origin::Rollback | Origin::Git => keys.apply(new, false)?,
+            Origin::Edit => keys.apply(new, true)?,
+            Origin::Backup | Origin::Restore { .. } => keys.add_backup(new),
             Origin::Primary { .. } | Origin::OtherSite => {
-                keys.add_site(&new, origin != Origin::OtherSite && self.followed.covers(SCANS));
+                keys.add_site(new, origin != Origin::OtherSite && self.followed.covers(SCANS));
                 let merged = keys.text(self.level)?;
                 return Ok(if merged == own.text(self.level)? { None } else { Some(merged) });
             }
@@ -171,6 +207,6 @@ impl Merge<'_> {
         let merged = keys.text(self.level)?;
         // The author's own text has their comments.
         let is_as_written = merged == new.text(self.level)? && new.level() <= self.level;
-        Ok(Some(if is_as_written { text } else { merged }))
+        Ok(Some(if is_as_written { text.to_owned() } else { merged }))
     }
 }

@@ -39,12 +39,15 @@ pub(crate) mod merge;
 mod mistake_tests;
 pub(crate) mod named_files;
 pub(crate) mod naming;
+pub(crate) mod outcome;
 pub(crate) mod ownership;
 pub(crate) mod parts;
 mod pattern_warnings;
 pub(crate) mod pipelines;
+pub(crate) mod plan;
 pub(crate) mod policy;
 mod postponing;
+pub(crate) mod proposal;
 mod protection;
 pub(crate) mod readable;
 pub(crate) mod references;
@@ -80,9 +83,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_raft::command::DocumentBatch;
-use flotilla_raft::rules::SpaceRules;
-use flotilla_raft::{Command, DocumentChange, DocumentCondition, DocumentKind, DocumentName, level};
+use flotilla_raft::{DocumentKind, DocumentName, Refusal, level};
+use flotilla_storage::StorageError;
 use serde::Deserialize;
 
 use crate::documents::scanner::ScannerKeys;
@@ -149,6 +151,25 @@ impl PartialEq for Document {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct InvalidDocument(String);
+
+/// Why a change of documents cannot be made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ChangeError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// Its author has to correct it.
+    #[error(transparent)]
+    Invalid(#[from] InvalidDocument),
+    /// Apply would refuse it.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+impl ChangeError {
+    fn invalid(reason: impl Display) -> Self {
+        Self::Invalid(InvalidDocument(reason.to_string()))
+    }
+}
 
 impl Document {
     /// Reads a document that begins at this line of a file. The first line is 1.
@@ -224,7 +245,7 @@ impl Document {
                 let retention = RetentionRules::read(padded, is_new).map_err(|invalid| at(&invalid))?;
                 references.repositories = retention.patterns();
                 let name = retention.part.describe(kind, &mut references);
-                (name, DocumentContent::Retention(Box::new(retention.space)))
+                (name, DocumentContent::Retention(Arc::new(retention)))
             }
             DocumentKind::User => {
                 let user = User::parse(padded).map_err(|invalid| at(&invalid))?;
@@ -275,12 +296,13 @@ impl Document {
                 (format!("{kind}/{}", follow.name), DocumentContent::Follow(Arc::new(follow)))
             }
             DocumentKind::Revocations => {
-                Revocations::parse(padded).map_err(|invalid| at(&invalid))?;
-                (kind.to_string(), DocumentContent::Other)
+                let revocations = Revocations::parse(padded).map_err(|invalid| at(&invalid))?;
+                (kind.to_string(), DocumentContent::Revocations(Arc::new(revocations)))
             }
             DocumentKind::Scanner => {
-                level = ScannerKeys::parse(padded).map_err(|invalid| at(&invalid))?.level();
-                (kind.to_string(), DocumentContent::Other)
+                let keys = ScannerKeys::parse(padded).map_err(|invalid| at(&invalid))?;
+                level = keys.level();
+                (kind.to_string(), DocumentContent::Scanner(Arc::new(keys)))
             }
             DocumentKind::Unknown => return Err(at(&"this release does not know its kind")),
         };
@@ -289,6 +311,15 @@ impl Document {
         warnings.extend(lookalikes::warnings(text));
         let flaw = flaw.or_else(|| spelling::flaw(text)).map(|flaw| at(&flaw).0);
         Ok(Self { name, text: text.to_owned(), level, flaw, warnings, references, content })
+    }
+
+    /// This document with the text that a merge has made of it. What was found in its author's text stays.
+    pub(crate) fn rewritten(self, text: String) -> Result<Self, InvalidDocument> {
+        if text == self.text {
+            return Ok(self);
+        }
+        let Self { name, content, .. } = Self::parse(1, &text)?;
+        Ok(Self { name, text, content, ..self })
     }
 
     /// Whether it is a robot that belongs to a team.
@@ -390,73 +421,6 @@ fn numbered<T>(list: &str, rules: &[T], pattern: fn(&T) -> &String) -> Vec<(Stri
     (0..).zip(rules).map(|(number, rule)| (format!("{list}[{number}].repositories"), pattern(rule).clone())).collect()
 }
 
-/// The command that applies documents: all of them or none.
-pub(crate) fn put(documents: Vec<Document>, condition: Option<DocumentCondition>) -> Command {
-    change(documents, Vec::new(), condition, None)
-}
-
-/// The command for a [`batch`] without accounts, issuers or revocations. These need [`account_changes::command`].
-pub(crate) fn change(
-    documents: Vec<Document>,
-    deleted: Vec<DocumentName>,
-    condition: Option<DocumentCondition>,
-    merged: Option<SpaceChange>,
-) -> Command {
-    plain_command(batch(documents, deleted, condition, merged))
-}
-
-/// What a change of documents does to the rules about space, which come from several documents.
-pub(crate) struct SpaceChange {
-    /// The rules after the change; `None` if they stay as they are.
-    rules: Option<SpaceRules>,
-    /// The revision of the last change to retention that this is based on.
-    pub(crate) revision: u64,
-}
-
-/// Some documents to apply and others to delete. `merged` comes from [`in_force::InForce::space_change`].
-pub(crate) fn batch(
-    documents: Vec<Document>,
-    deleted: Vec<DocumentName>,
-    condition: Option<DocumentCondition>,
-    merged: Option<SpaceChange>,
-) -> DocumentBatch {
-    let deletes = |kind: DocumentKind| deleted.iter().any(|name| name.kind() == kind);
-    let mut rules = deletes(DocumentKind::Settings).then(Box::default);
-    let mut space = None;
-    let mut blocks = Vec::new();
-    for Document { name, content, .. } in &documents {
-        match content {
-            DocumentContent::Settings(new) => rules = Some(new.clone()),
-            DocumentContent::Retention(new) if space.is_none() => space = Some(new.clone()),
-            DocumentContent::Block(block) => blocks.push((name.clone(), block.digests.clone())),
-            _ => {}
-        }
-    }
-    let space = space.or_else(|| deletes(DocumentKind::Retention).then(Box::default));
-    let lifted = deleted.iter().filter(|name| name.kind() == DocumentKind::Block);
-    blocks.extend(lifted.map(|name| (name.clone(), Vec::new())));
-    let changes = documents.into_iter().map(|Document { name, text, .. }| DocumentChange { name, text: Some(text) });
-    let changes = changes.chain(deleted.into_iter().map(|name| DocumentChange { name, text: None })).collect();
-    let (space, retention_revision) = match merged {
-        Some(SpaceChange { rules, revision }) => (rules.map(Box::new), Some(revision)),
-        None => (space, None),
-    };
-    DocumentBatch { changes, condition, rules, space, blocks, retention_revision }
-}
-
-/// The oldest command that can carry a batch. It says nothing about passwords and tokens.
-fn plain_command(batch: DocumentBatch) -> Command {
-    let DocumentBatch { changes, condition, rules, space, blocks, retention_revision } = batch;
-    match (retention_revision, space) {
-        (Some(retention_revision), Some(space)) => {
-            Command::ChangeDelegated { changes, condition, rules, space, blocks, retention_revision }
-        }
-        (_, space) if !blocks.is_empty() => Command::ChangeBlocks { changes, condition, rules, space, blocks },
-        (_, Some(space)) => Command::ChangeRetention { changes, condition, rules, space },
-        (_, None) => Command::ChangeDocuments { changes, condition, rules },
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -478,7 +442,10 @@ mod tests {
         assert_eq!(names, ["settings/default", "policy/prod"]);
         assert_eq!(found[0].text, format!("# ours\n{SETTINGS}"));
         assert_eq!(found[1].text, format!("# why\n{POLICY}"));
-        let rules = |documents| batch(documents, Vec::new(), None, None).rules.unwrap();
+        let rules = |documents: Vec<Document>| match &documents[0].content {
+            DocumentContent::Settings(rules) => rules.clone(),
+            other => panic!("{other:?}"),
+        };
         assert_eq!(rules(found.clone()).history_ms, 60_000);
         assert_eq!(parse_all(&join(found.iter().map(|document| document.text.clone()))).unwrap(), found);
         let json = r#"{"kind":"settings","history":"1m"}"#;

@@ -10,7 +10,8 @@ use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::source::{CHART_SOURCE, SOURCE_COMMENT, SyncError, SyncPlan, has_source, listed, source_in, text_in_force};
+use super::ChangeError;
+use super::source::{CHART_SOURCE, SOURCE_COMMENT, SyncPlan, has_source, listed, source_in, text_in_force};
 use super::{DOCUMENT_MAX, Document};
 use crate::values::escape;
 
@@ -101,7 +102,7 @@ impl PipelineRun<'_> {
         registry: &Registry,
         plan: &SyncPlan,
         is_copy: impl Fn(&DocumentName) -> bool,
-    ) -> Result<(), SyncError> {
+    ) -> Result<(), ChangeError> {
         // A registry has only one chart, and that has no way to confirm a deletion.
         if self.is_forced || plan.deleted.is_empty() || self.source == CHART_SOURCE {
             return Ok(());
@@ -118,7 +119,7 @@ impl PipelineRun<'_> {
         } else {
             ""
         };
-        Err(SyncError::Refused(format!(
+        Err(ChangeError::invalid(format!(
             "nothing was changed: {reason}. Check that --file names all documents of the source. If another pipeline \
              uses this source, give each a --source of its own. If the deletion is intended, {confirmation}{about_tokens}"
         )))

@@ -11,7 +11,7 @@ use flotilla_storage::StorageError;
 use super::account::secrets_in;
 use super::block::Block;
 use super::content::DocumentContent;
-use super::{DOCUMENT_MAX, Document, InvalidDocument};
+use super::{ChangeError, DOCUMENT_MAX, Document};
 
 /// The longest name of a source, in bytes.
 const NAME_MAX: usize = 500;
@@ -45,27 +45,6 @@ pub(crate) struct SyncWarning {
     pub(crate) reason: String,
 }
 
-/// Why there is no plan.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SyncError {
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error("{0}")]
-    Refused(String),
-}
-
-impl From<InvalidDocument> for SyncError {
-    fn from(invalid: InvalidDocument) -> Self {
-        Self::Refused(invalid.0)
-    }
-}
-
-impl From<anyhow::Error> for SyncError {
-    fn from(error: anyhow::Error) -> Self {
-        Self::Refused(error.to_string())
-    }
-}
-
 impl DocumentSource {
     /// The source with this name. The login of a URL is left out.
     pub(crate) fn new(given: &str) -> Result<Self, String> {
@@ -91,7 +70,7 @@ impl DocumentSource {
         registry: &Registry,
         declared: Vec<Document>,
         is_copy: impl Fn(&DocumentName) -> bool,
-    ) -> Result<SyncPlan, SyncError> {
+    ) -> Result<SyncPlan, ChangeError> {
         let mut plan = SyncPlan::default();
         let names = BTreeSet::from_iter(declared.iter().map(|document| &document.name));
         for name in registry.document_names()?.into_iter().filter(|name| !names.contains(name) && has_source(name)) {
@@ -114,7 +93,7 @@ impl DocumentSource {
                 document.text = format!("{}{}{}\n", without_source(&document.text), comment(&name), self.0);
             }
             if document.text.len() > DOCUMENT_MAX {
-                return Err(SyncError::Refused(format!("{name} has no room for the name of its source: shorten it")));
+                return Err(ChangeError::invalid(format!("{name} has no room for the name of its source: shorten it")));
             }
             plan.put.push(document);
         }
@@ -218,7 +197,7 @@ pub(crate) fn is_empty_list(text: &str) -> bool {
 }
 
 /// What was done in an emergency must outlast a source that does not know about it yet.
-fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'static str>, SyncError> {
+fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'static str>, ChangeError> {
     let Document { name, content, .. } = document;
     let current = text_in_force(registry, name)?;
     if let (DocumentContent::Block(declared), Some(current)) = (content, &current) {
@@ -226,7 +205,7 @@ fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'s
     }
     match (name.kind(), current) {
         (DocumentKind::Revocations, _) => {
-            Err(SyncError::Refused("remove the document revocations: `flotilla user revoke` keeps it".into()))
+            Err(ChangeError::invalid("remove the document revocations: `flotilla user revoke` keeps it"))
         }
         (DocumentKind::Scanner, Some(current)) if !document.repeats(&current) => {
             Ok(Some("the scanner's keys stay as they are; remove this document from the source"))
@@ -235,14 +214,14 @@ fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'s
     }
 }
 
-fn of_block(declared: &Block, current: &Block) -> Result<Option<&'static str>, SyncError> {
+fn of_block(declared: &Block, current: &Block) -> Result<Option<&'static str>, ChangeError> {
     if declared.includes(current) {
         Ok(None)
     } else if current.includes(declared) {
         Ok(Some("the active block stops more, so it stays; `flotilla unblock` lifts it"))
     } else {
         let name = &declared.name;
-        Err(SyncError::Refused(format!(
+        Err(ChangeError::invalid(format!(
             "block/{name} lacks a part of the active block: add what `flotilla get block/{name}` prints, or rename it"
         )))
     }

@@ -11,6 +11,7 @@ use super::Node;
 use crate::access::audit::{AuditLog, HeldChanges};
 use crate::peers::client::{PeerClient, PeerError};
 use crate::process::blocking::blocking;
+use crate::values::timestamp::now_ms;
 
 /// How long changes are collected before they are recorded.
 const RECORD_EVERY: Duration = Duration::from_millis(50);
@@ -68,6 +69,19 @@ impl Auditing {
             }
         };
         let _ = tokio::time::timeout(FINISH_TIMEOUT, recorded).await;
+    }
+
+    /// Records that anything before now may be missing. That is on this disk when this returns, and sent to the other members.
+    pub(crate) async fn mark_gap(self) -> anyhow::Result<()> {
+        self.log.note_restored(now_ms());
+        self.sync().await?;
+        self.copy_to_all().await;
+        Ok(())
+    }
+
+    async fn copy_to_all(&self) {
+        let transfers = self.others().into_iter().map(|member| self.clone().copy_to(member));
+        let _ = tokio::time::timeout(FINISH_TIMEOUT, futures::future::join_all(transfers)).await;
     }
 
     async fn keep_recording(self, task: Task) {
@@ -156,7 +170,6 @@ impl Auditing {
         }
         let log = self.log.clone();
         let _ = blocking(move || log.close()).await;
-        let transfers = self.others().into_iter().map(|member| self.clone().copy_to(member));
-        let _ = tokio::time::timeout(FINISH_TIMEOUT, futures::future::join_all(transfers)).await;
+        self.copy_to_all().await;
     }
 }

@@ -1,13 +1,13 @@
 //! Ends the pause of retention for a team whose rules were copied from another site (docs/adr/0045).
 
 use flotilla_raft::command::FollowAction;
-use flotilla_raft::secrets::SecretTerms;
 use flotilla_raft::{DocumentCondition, DocumentName, WholeState as _};
 
 use super::SecondSites;
 use super::error::FollowError;
+use crate::documents::parse_stored;
+use crate::documents::proposal::Proposal;
 use crate::documents::retention_copy::CopyReach;
-use crate::documents::{self, account_changes, parse_stored};
 use crate::http::error::{Code, HttpError};
 use crate::process::blocking::blocking;
 
@@ -36,24 +36,23 @@ impl SecondSites {
             }
             let Some((revision, version)) = stored else { return Ok(None) };
             let put = parse_stored(&CopyReach::Confirmed.added_to(&version.text.unwrap_or_default()))?;
-            let space = in_force.space_change(registry, &put, &[])?;
-            let batch = documents::batch(put, Vec::new(), Some(DocumentCondition::At(revision)), space);
+            let proposal = Proposal { put, condition: Some(DocumentCondition::At(revision)), ..Proposal::default() };
             let record = site.copies()?.get(&name).map(|follow| registry.follow(follow)).transpose()?;
-            Ok(Some((batch, record.flatten())))
+            Ok(Some((proposal, record.flatten())))
         };
-        let Some((batch, record)) = blocking(prepare).await?? else { return Ok(None) };
-        let terms = SecretTerms::default();
+        let Some((proposal, record)) = blocking(prepare).await?? else { return Ok(None) };
+        let in_force = self.maintenance.documents();
         let command = match record {
             // Apply only lets the record of a copy change it.
             Some(record) => {
-                let change = Box::new(account_changes::change(&self.consensus, batch, terms).await?);
+                let change = Box::new(proposal.change(&self.consensus, in_force).await?);
                 self.command(
                     &record.name,
                     record.since,
                     FollowAction::Documents { change, origins: Vec::new(), known: None },
                 )
             }
-            None => account_changes::command(&self.consensus, batch, terms).await?,
+            None => proposal.command(&self.consensus, in_force).await?,
         };
         self.propose(command).await.map(Some)
     }

@@ -24,11 +24,13 @@ use super::protocol::{SourceDocuments, SourceEnded, TEXTS_MAX};
 use super::team_retention::TeamRetention;
 use super::team_robots::{OwnAccess, SparedRobots, spare_own_tokens};
 use crate::documents::block::Block;
+use crate::documents::content::DocumentContent;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::merge::{Merge, Origin};
 use crate::documents::parts::in_changes;
+use crate::documents::proposal::Proposal;
 use crate::documents::revocations::{NO_REVOCATIONS, revocations_name};
-use crate::documents::{self, Document, account_changes, parse_stored, readable};
+use crate::documents::{ChangeError, Document, account_changes, parse_stored, readable};
 use crate::process::blocking::blocking;
 
 /// The most documents that one log entry writes or deletes. Apply looks at all accounts for each entry, so thousands of
@@ -476,17 +478,9 @@ impl CopyRound<'_> {
     ) -> Result<(), FollowError> {
         let names = put.iter().map(|document| &document.name).chain(&deleted);
         let origins = names.map(|name| (name.clone(), self.origin(name, listed))).collect();
-        // The teams of the access document decide which of this site's retention documents count.
-        let in_force = self.site.maintenance.documents().clone();
-        let registry = self.here.registry.clone();
         let condition = Some(DocumentCondition::UnchangedSince(self.read_at));
-        let batch = blocking(move || {
-            let space = in_force.space_change(&registry, &put, &deleted)?;
-            anyhow::Ok(documents::batch(put, deleted, condition, space))
-        });
-        let batch = batch.await??;
-        let consensus = &self.site.consensus;
-        let change = account_changes::change(consensus, batch, MIRRORED).await?;
+        let proposal = Proposal { put, deleted, condition, terms: MIRRORED };
+        let change = proposal.change(&self.site.consensus, self.site.maintenance.documents()).await?;
         self.propose(change, origins).await
     }
 
@@ -525,7 +519,7 @@ impl OtherVersion {
     /// Decides what becomes of the document here. Does blocking I/O.
     fn decide(self, here: &Offer, merge: &Merge<'_>, origin: Origin) -> anyhow::Result<CopyDecision> {
         let own = here.stored_text(&self.name)?;
-        let Some(theirs) = readable::at_level(&self.name, &self.text, here.level) else {
+        let Some(mut theirs) = readable::at_level(&self.name, &self.text, here.level) else {
             // Without a team's retention rules, the default ones might delete more.
             let may_grant_more =
                 own.is_some() && self.name.is_mirrored() && self.name.kind() != DocumentKind::Retention;
@@ -534,26 +528,25 @@ impl OtherVersion {
         };
         let is_fully_read = theirs.text.trim() == self.text.trim();
 
-        let mut text = theirs.text;
-        if self.name.kind() == DocumentKind::Block {
-            let mut block = Block::parse(&text)?;
-            if origin == Origin::OtherSite && here.has_blocked_since(&self.name, &block, self.made_ms)? {
-                return Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read });
+        let unchanged = |is_fully_read| Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read });
+        if let DocumentContent::Block(block) = &theirs.content {
+            if origin == Origin::OtherSite && here.has_blocked_since(&self.name, block, self.made_ms)? {
+                return unchanged(is_fully_read);
             }
             if !self.former_tags.is_empty() {
+                let mut block = Block::clone(block);
                 block.add_former_tags(self.former_tags);
-                text = block.text();
+                theirs = theirs.rewritten(block.text())?;
             }
         }
-        let text = merge.text(&self.name, text, origin, &mut Vec::new())?;
-        let Some(text) = text.filter(|text| own.as_deref().map(str::trim) != Some(text.trim())) else {
-            return Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read });
-        };
-
-        match readable::at_level(&self.name, &text, here.level) {
-            Some(document) => Ok(CopyDecision { update: DocumentUpdate::Put(Box::new(document)), is_fully_read }),
-            // Two versions of a block may be too large together.
-            None => Ok(CopyDecision { update: DocumentUpdate::Unchanged, is_fully_read: false }),
+        match merge.document(theirs, origin) {
+            Ok(Some(document)) if own.as_deref().map(str::trim) != Some(document.text.trim()) => {
+                Ok(CopyDecision { update: DocumentUpdate::Put(Box::new(document)), is_fully_read })
+            }
+            Ok(_) => unchanged(is_fully_read),
+            // Two versions may be too large together.
+            Err(ChangeError::Invalid(_)) => unchanged(false),
+            Err(error) => Err(error.into()),
         }
     }
 }

@@ -6,29 +6,23 @@
 use flotilla_raft::command::FollowAction;
 use flotilla_raft::second_site::Lead;
 use flotilla_raft::{DocumentKind, DocumentName};
-use flotilla_storage::{Algorithm, Digest, StorageError};
+use flotilla_storage::{Algorithm, Digest};
 
 use super::SecondSites;
 use super::offer::Offer;
 use crate::http::error::{HttpError, blocking_http};
-
-/// How far the number of a notice may exceed those that this site knows. A later take-over must be able to exceed it.
-const NUMBER_AHEAD_MAX: u64 = 1000;
 
 impl SecondSites {
     /// Stops pushes to the repositories that a replica may follow. `lead` names the replica's account.
     ///
     /// # Errors
     /// 409 if a `follow` document decides that, or if the account has done this before; 503 without a quorum.
-    pub(crate) async fn give_way(&self, followed: Offer, mut lead: Lead) -> Result<(), HttpError> {
+    pub(crate) async fn give_way(&self, followed: Offer, lead: Lead) -> Result<(), HttpError> {
         let account = lead.by.clone();
         let hash = Digest::of(Algorithm::Sha256, account.as_bytes());
         let name = DocumentName::new(DocumentKind::Follow, &format!("replica-{:.8}", hash.hex()))?;
         let scope = followed.scope.clone();
-        let read = move || Ok::<_, StorageError>((followed.caches()?, followed.registry.follows()?));
-        let (caches, records) = blocking_http(read).await?;
-        let known = records.iter().map(|record| record.lead().number).max().unwrap_or(0);
-        lead.number = lead.number.min(known.saturating_add(NUMBER_AHEAD_MAX));
+        let caches = blocking_http(move || followed.caches()).await?;
         let revision = self.propose(self.command(&name, 0, FollowAction::GiveWay { scope, caches, to: lead })).await?;
         tracing::error!(account, "a replica has taken over: pushes stop");
         self.consensus.wait_applied_everywhere(revision).await;

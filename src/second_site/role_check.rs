@@ -101,6 +101,10 @@ impl RoleCheck {
                 let is_due = unnoticed == ANSWERS_BEFORE_NOTICE || (unnoticed > 0 && other.claims().is_empty());
                 if is_due && let Err(error) = self.link.announce_take_over(record.standing.lead.number).await {
                     tracing::info!(follow = self.link.follow.name, %error, "the former primary has not given way");
+                    if matches!(error, FollowError::Temporary(_)) {
+                        // The notice may not have arrived.
+                        unnoticed = 0;
+                    }
                 }
             }
             self.store_error(&answer).await?;

@@ -42,8 +42,10 @@ impl TeamRetention {
                 Some(CopyReach::Followed(_)) | None => CopyReach::Followed(here.scope.clone()),
                 Some(decided) => decided,
             };
-            let patterns = RetentionRules::parse(&text).map(|rules| rules.patterns()).unwrap_or_default();
-            if !reach.allows(patterns.iter().map(|(_, pattern)| pattern.as_str())) {
+            let is_within =
+                |rules: RetentionRules| reach.allows(rules.patterns().iter().map(|(_, pattern)| pattern.as_str()));
+            // Nobody knows what an unreadable document keeps.
+            if !RetentionRules::parse(&text).is_ok_and(is_within) {
                 found.protecting.insert(name, text);
             }
         }

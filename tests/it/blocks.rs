@@ -248,11 +248,8 @@ fn a_block_keeps_the_digests_that_others_add_while_it_is_written() -> Result<()>
         let proxy = Proxy::start(&cluster.node(0).url)?;
         let name = format!("app-v1-{}", &sha256(b"app:v1")[7..15]);
         let others = [sha256(b"a"), sha256(b"b")];
-        // Just before the first write arrives, somebody creates the block. Before the second, somebody changes it.
-        let text = |count| {
-            format!("{{kind: block, name: {name}, image: 'app:v1', reason: x, digests: {:?}}}", &others[..count])
-        };
-        let mut texts = [1, 2].map(text).into_iter();
+        // Just before the write arrives, somebody creates the block.
+        let mut texts = [block_text(&name, "app:v1", &others)].into_iter();
         proxy.now(move |request| {
             let text = if request.method().as_str() == "PUT" { texts.next()? } else { return None };
             // This thread belongs to the runtime of the proxy.
@@ -264,10 +261,32 @@ fn a_block_keeps_the_digests_that_others_add_while_it_is_written() -> Result<()>
         ensure!(done, "{said}");
         let stored = cluster.client().get(&format!("/api/v1/documents/block/{name}")).await?.expect(&[200])?.text();
         ensure!(others.iter().chain([&image.digest]).all(|digest| stored.contains(digest)), "{stored}");
+        Ok(())
+    })
+}
 
-        proxy.now(|request| status(412).filter(|_| request.method().as_str() == "PUT"));
-        let (done, said) = flotilla(&arguments).await?;
-        ensure!(!done && said.contains("others keep changing it"), "{said}");
+fn block_text(name: &str, image: &str, digests: &[String]) -> String {
+    format!("{{kind: block, name: {name}, image: '{image}', reason: x, digests: {digests:?}}}")
+}
+
+#[test]
+fn blocks_that_are_widened_at_the_same_time_or_from_a_backup_lose_no_digest() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let put = async |query: &str, image: &str, digest: &String| {
+            let text = block_text("one", image, std::slice::from_ref(digest));
+            client.send(Method::PUT, &format!("/api/v1/documents?{query}"), &[], text.into()).await?.expect(&[200])
+        };
+        let digests = Vec::from_iter((0..10).map(|number| sha256(&[number])));
+        try_join_all(digests[..8].iter().map(|digest| put("widen=true", "app:v1", digest))).await?;
+        put("restore=true", "app:v1", &digests[8]).await?;
+        for result in ["created", "unchanged"] {
+            let change = put("restore=true", "other:v1", &digests[9]).await?.json()["changes"][0].clone();
+            let name = change["document"].as_str().unwrap_or_default();
+            ensure!(name.starts_with("block/restored-") && change["result"] == result, "{change}");
+        }
+        let stored = client.get("/api/v1/documents/block/one").await?.expect(&[200])?.text();
+        ensure!(digests[..9].iter().all(|digest| stored.contains(digest)) && !stored.contains(&digests[9]), "{stored}");
         Ok(())
     })
 }

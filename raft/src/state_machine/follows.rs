@@ -22,6 +22,9 @@ const FOLLOWS_MAX: usize = 64;
 /// The maximum number of the primary's caches that a record lists. With more, the whole scope counts as a cache there.
 const PRIMARY_CACHES_MAX: usize = 200;
 
+/// How far the number of a notice may exceed those that this site knows. A later take-over must be able to exceed it.
+const NOTICE_AHEAD_MAX: u64 = 1000;
+
 /// Applies a command to the record of its document, unless the role has changed since the command was made.
 pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied {
     let FollowCommand { name, since, action } = command;
@@ -212,7 +215,9 @@ fn apply_action(
             record.is_exact = false;
         }
         FollowAction::GiveWay { scope, to, .. } if record.since == 0 => {
-            record.role = FollowRole::Superseded { scope: scope.clone(), by: to.clone() };
+            let known = others.iter().map(|other| other.lead().number).max().unwrap_or(0);
+            let by = Lead { number: to.number.min(known.saturating_add(NOTICE_AHEAD_MAX)), ..to.clone() };
+            record.role = FollowRole::Superseded { scope: scope.clone(), by };
         }
         FollowAction::HandOver(other) if record.role == FollowRole::Leading => {
             record.role = FollowRole::HandingOver;

@@ -49,11 +49,15 @@ impl AuditLog {
         if receipts.is_empty() && !record.is_change() {
             return self.add(&record);
         }
-        let marks_gap = |verb| matches!(verb, AuditVerb::BeginRestore | AuditVerb::MarkGap);
-        if record.status < 400 && record.operations().iter().any(|operation| marks_gap(operation.verb)) {
-            self.0.gaps.add(Gap::new(GapCause::Restored, "", 0, record.time_ms()));
+        if record.status < 400 && record.operations().iter().any(|it| it.verb == AuditVerb::BeginRestore) {
+            self.note_restored(record.time_ms());
         }
         self.add_change(record.into_owned(), receipts);
+    }
+
+    /// Notes that the cluster has gone back to a backup or to older disks, so that any earlier record may be missing.
+    pub(crate) fn note_restored(&self, time_ms: u64) {
+        self.0.gaps.add(Gap::new(GapCause::Restored, "", 0, time_ms));
     }
 
     fn add_change(&self, record: AuditRecord<'static>, receipts: Vec<Receipt>) {

@@ -33,7 +33,7 @@ pub(in crate::api) async fn results(node: &Node, request: &HttpRequest, changes:
     let mut accounts = Vec::new();
     for change in changes {
         let verb = match change.result {
-            DocumentResult::Skipped if change.ends_secrets => AuditVerb::EndSecrets,
+            DocumentResult::Skipped if change.revokes_secrets => AuditVerb::EndSecrets,
             DocumentResult::Unchanged | DocumentResult::Skipped => continue,
             _ if to_revision.is_some() => AuditVerb::RollBackDocument,
             DocumentResult::Created => AuditVerb::CreateDocument,

@@ -1,4 +1,4 @@
-//! Changes to documents that are copies of those at another site. Apply refuses them, but a secret can always be ended (I41).
+//! Changes to documents that are copies of those at another site. Apply refuses them, but a secret can always be revoked (I41).
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,9 @@ use flotilla_storage::StorageError;
 use super::{ChangedDocument, DocumentResult};
 use crate::documents::Document;
 use crate::documents::account::{Robot, is_account};
+use crate::documents::content::DocumentContent;
+use crate::documents::merge::Origin;
+use crate::documents::plan::Terms;
 use crate::documents::retention_copy;
 use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
@@ -18,10 +21,22 @@ use crate::node::Node;
 pub(super) enum CopyHandling {
     /// It is left alone with a warning, because the same run from Git reaches the other site as well.
     Skip,
-    /// The secrets that it would lose end. Other changes are left out with a warning.
-    EndOrSkip,
-    /// The secrets that it would lose end. Other changes are refused.
-    EndOrRefuse,
+    /// The secrets that it would lose are revoked. Other changes are left out with a warning.
+    RevokeOrSkip,
+    /// The secrets that it would lose are revoked. Other changes are refused.
+    RevokeOrRefuse,
+}
+
+impl CopyHandling {
+    /// A command that has read a document to change it must not print a password that does not work.
+    pub(super) fn on(terms: Terms) -> Self {
+        match terms.origin {
+            Origin::Git | Origin::Backup | Origin::Restore { .. } => Self::Skip,
+            Origin::Edit if !terms.is_dry_run => Self::RevokeOrRefuse,
+            _ if terms.expected.is_some() => Self::RevokeOrRefuse,
+            _ => Self::RevokeOrSkip,
+        }
+    }
 }
 
 /// The part of a request that concerns copies.
@@ -29,8 +44,8 @@ pub(super) enum CopyHandling {
 pub(super) struct CopyChanges {
     /// What the client is told about each.
     pub(super) results: Vec<ChangedDocument>,
-    /// The secrets that have to end.
-    pub(super) ended: Vec<Fingerprint>,
+    /// The secrets to revoke.
+    pub(super) revoked: Vec<Fingerprint>,
 }
 
 impl CopyChanges {
@@ -54,15 +69,15 @@ impl CopyChanges {
         copies.retain(|name, _| name.is_mirrored());
         let mut changes = BTreeMap::new();
         for document in put.extract_if(.., |document| copies.contains_key(&document.name)) {
-            changes.insert(document.name, Some(document.text));
+            changes.insert(document.name.clone(), Some(document));
         }
         changes.extend(deleted.extract_if(.., |name| copies.contains_key(name)).map(|name| (name, None)));
         let registry = node.consensus.registry().clone();
         blocking_http(move || {
             let mut found = Self::default();
             for (name, follow) in copies {
-                if let Some(text) = changes.remove(&name) {
-                    found.add(&registry, name, follow, text, handling)?;
+                if let Some(new) = changes.remove(&name) {
+                    found.add(&registry, name, follow, new, handling)?;
                 }
             }
             Ok::<_, HttpError>(found)
@@ -70,42 +85,41 @@ impl CopyChanges {
         .await
     }
 
-    /// Decides about a new text for a copy, or its deletion. Does blocking I/O.
+    /// Decides about a new version of a copy, or its deletion. Does blocking I/O.
     fn add(
         &mut self,
         registry: &Registry,
         name: DocumentName,
         follow: DocumentName,
-        text: Option<String>,
+        new: Option<Document>,
         handling: CopyHandling,
     ) -> Result<(), HttpError> {
         let stored = registry.document_at(&name, u64::MAX)?;
         let (revision, current) = stored.map_or((0, None), |(revision, version)| (revision, version.text));
-        let bare = |text: &Option<String>| text.as_deref().map(retention_copy::bare);
-        if bare(&text) == bare(&current) {
+        if new.as_ref().map(|new| retention_copy::bare(&new.text)) == current.as_deref().map(retention_copy::bare) {
             self.results.push(ChangedDocument::new(name, revision, DocumentResult::Unchanged));
             return Ok(());
         }
         let lost = match handling {
             CopyHandling::Skip => Vec::new(),
-            _ => lost_secrets(registry, &name, current.as_deref(), text.as_deref())?,
+            _ => lost_secrets(registry, &name, current.as_deref(), new.as_ref())?,
         };
-        if lost.is_empty() && handling == CopyHandling::EndOrRefuse {
+        if lost.is_empty() && handling == CopyHandling::RevokeOrRefuse {
             return Err(Refusal::DocumentCopied { name, follow }.into());
         }
         let effect = match name.kind() {
             _ if lost.is_empty() => "it is left alone",
             DocumentKind::User => "the password has been revoked, and no longer works; the document stays",
-            _ if text.is_some() => {
+            _ if new.is_some() => {
                 "the tokens that were left out have been revoked, and no longer work; the document stays"
             }
             _ => "its tokens have been revoked, and no longer work; the document stays",
         };
         let mut result = ChangedDocument::new(name, revision, DocumentResult::Skipped);
         result.warnings.push(format!("{effect}, because {follow} copies it from another site: change it there"));
-        result.ends_secrets = !lost.is_empty();
+        result.revokes_secrets = !lost.is_empty();
         self.results.push(result);
-        self.ended.extend(lost);
+        self.revoked.extend(lost);
         Ok(())
     }
 }
@@ -115,11 +129,13 @@ fn lost_secrets(
     registry: &Registry,
     name: &DocumentName,
     current: Option<&str>,
-    text: Option<&str>,
+    new: Option<&Document>,
 ) -> Result<Vec<Fingerprint>, StorageError> {
     let mut lost = if is_account(name) { registry.held_by(name)? } else { Vec::new() };
-    if let Some(text) = text {
-        let (Ok(new), Some(Ok(old))) = (Robot::parse(text), current.map(Robot::parse)) else { return Ok(Vec::new()) };
+    if let Some(Document { content, .. }) = new {
+        let (DocumentContent::Robot(new), Some(Ok(old))) = (content, current.map(Robot::parse)) else {
+            return Ok(Vec::new());
+        };
         if new.groups != old.groups || !new.tokens.iter().all(|token| old.tokens.contains(token)) {
             return Ok(Vec::new());
         }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use actix_web::HttpRequest;
 use flotilla_raft::second_site::FollowRecord;
-use flotilla_raft::{Actor, DocumentKind, DocumentName, WholeState as _};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Refusal, WholeState as _};
 
-use super::applying::{Terms, put_on_terms};
+use super::applying::put_on_terms;
 use super::{DocumentChanges, audit_notes, concluded, declared, idle, owned, owners, refused, text_at, warn_of_nodes};
 use crate::documents::account::team_in;
 use crate::documents::merge::Origin;
+use crate::documents::plan::Terms;
 use crate::documents::source::{source_in, without_source};
 use crate::documents::{Document, members, parse_stored};
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -52,7 +53,16 @@ pub(crate) async fn apply(
         terms.origin = Origin::Edit;
     }
     for name in &deleted {
-        put.extend(rules_without_robot(node, request, name).await?);
+        node.consensus.read_barrier().await?;
+        let seen = node.consensus.applied_index();
+        let Some(rules) = rules_without_robot(node, request, name).await? else { continue };
+        // The revision that the client expects is that of the robot, and not that of the rules.
+        let current = text_at(node, name, seen).await?.map_or(0, |(revision, _)| revision);
+        if terms.expected.take().is_some_and(|expected| expected != current) {
+            return Err(Refusal::DocumentChanged { name: name.clone(), current }.into());
+        }
+        terms.unchanged_since.get_or_insert(seen);
+        put.push(rules);
     }
     audit_notes::sent(request, &put, &deleted);
     change(node, request, put, deleted, terms).await
@@ -60,7 +70,7 @@ pub(crate) async fn apply(
 
 /// The access document of a robot's team without that robot, or a later robot with its name would have its rights. `None` if
 /// the rules do not name it, or cannot be changed here.
-pub(super) async fn rules_without_robot(
+async fn rules_without_robot(
     node: &Node,
     request: &HttpRequest,
     robot: &DocumentName,

@@ -17,7 +17,7 @@ use std::time::Duration;
 use actix_web::http::header::{CONTENT_TYPE, ETAG};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, delete, get, post, put, web};
 use flotilla_raft::json::Object;
-use flotilla_raft::{DocumentCondition, DocumentKind, DocumentName, DocumentVersion, Refusal, WholeState as _};
+use flotilla_raft::{DocumentKind, DocumentName, DocumentVersion, WholeState as _};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -25,8 +25,9 @@ use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::documents::account::is_account;
 use crate::documents::merge::Origin;
+pub(crate) use crate::documents::outcome::{ChangedDocument, DocumentResult};
+pub(crate) use crate::documents::plan::Terms;
 use crate::documents::revocations::shown_text;
-use crate::documents::rights::RightChange;
 use crate::documents::source::is_empty_list;
 use crate::documents::teams::Teams;
 use crate::documents::{CHANGE_MAX, Document, parse_stored};
@@ -41,10 +42,7 @@ use crate::registry::oci::restore::Restore;
 use crate::registry::other_clusters::replicas::FollowerStatus;
 use crate::values::text;
 use crate::values::timestamp::rfc3339;
-pub(crate) use applying::Terms;
-pub(super) use applying::{change, put_all, retention_with, unavailable};
-use applying::{commit, end_copies, replanning};
-use copies::{CopyChanges, CopyHandling};
+pub(super) use applying::{change, put_on_terms, retention_with, unavailable};
 
 /// The maximum size of the body of a rollback, in bytes.
 pub(super) const ROLLBACK_MAX: u64 = 4096;
@@ -119,76 +117,6 @@ impl DocumentChanges {
     }
 }
 
-/// The result for one document.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct ChangedDocument {
-    /// `KIND/NAME`
-    #[cfg_attr(test, schema(value_type = String))]
-    pub(crate) document: DocumentName,
-    /// The revision of the active version, or of the deletion.
-    pub(crate) revision: u64,
-    pub(crate) result: DocumentResult,
-    /// Who gains or loses which right.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) rights: Vec<RightChange>,
-    /// Whether a person should read the warnings before the change is made.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) needs_confirmation: bool,
-    /// The parts of the document that have no effect for now, and effects that its author may not expect.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
-    /// What else its author needs to know, such as the redirect URI of an issuer.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) notes: Vec<String>,
-    /// In a dry run: the text that would be stored, if that is not the declared one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) text: Option<String>,
-    /// For the audit log: whether a password or token has ended, although the change was skipped.
-    #[serde(skip)]
-    pub(crate) ends_secrets: bool,
-}
-
-impl ChangedDocument {
-    fn new(document: DocumentName, revision: u64, result: DocumentResult) -> Self {
-        Self {
-            document,
-            revision,
-            result,
-            rights: Vec::new(),
-            needs_confirmation: false,
-            warnings: Vec::new(),
-            notes: Vec::new(),
-            text: None,
-            ends_secrets: false,
-        }
-    }
-
-    fn skipped(document: DocumentName, revision: u64, reason: String) -> Self {
-        Self { warnings: vec![reason], ..Self::new(document, revision, DocumentResult::Skipped) }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum DocumentResult {
-    Created,
-    Changed,
-    /// The document was the same before, so nothing was written.
-    Unchanged,
-    Deleted,
-    /// The change was not made. A warning says why.
-    Skipped,
-}
-
-impl DocumentResult {
-    /// Whether something was written, or would be.
-    pub(crate) fn is_made(self) -> bool {
-        !matches!(self, Self::Unchanged | Self::Skipped)
-    }
-}
-
 /// The version to restore.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -227,7 +155,8 @@ async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<H
         ("if-match" = Option<String>, Header, description = "Only change the documents if each has this `ETag`"),
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
         ("restore" = Option<bool>, Query,
-            description = "The documents come from a backup: accept whatever was valid when it was made"),
+            description = "The documents come from a backup: accept whatever was valid when it was made, and narrow no block"),
+        ("widen" = Option<bool>, Query, description = "A block also keeps all that the active one with its name stops"),
         ("time_ms" = Option<u64>, Query,
             description = "With `restore`: the cluster is being restored, and the blocks among them were made at this time"),
         ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have been revoked"),
@@ -251,16 +180,23 @@ async fn put_documents(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let expected = revision::expected(&request)?;
-    let is_restored = query(&request, "restore").is_some_and(|value| value == "true");
     let unchanged_since = unchanged_since(&request)?;
     let mut terms = Terms { unchanged_since, revives_secrets: revives(&request), ..Terms::at(expected) };
-    if let Some(made_ms) = Restore::of(&request)?.and_then(|restore| restore.time_ms) {
-        terms.origin = Origin::Restore { made_ms };
-    } else if is_restored {
-        terms.origin = Origin::Backup;
+    if query(&request, "restore").is_some_and(|value| value == "true") {
+        terms.origin = backup_origin(&request)?;
+    } else if query(&request, "widen").is_some_and(|value| value == "true") {
+        terms.origin = Origin::Blocking;
     }
     let documents = documents_in(&node, &request, payload).await?;
     Ok(respond(&editing::apply(&node, &request, documents, Vec::new(), terms).await?))
+}
+
+/// Where the documents of an import come from.
+pub(super) fn backup_origin(request: &HttpRequest) -> Result<Origin, HttpError> {
+    Ok(match Restore::of(request)?.and_then(|restore| restore.time_ms) {
+        Some(made_ms) => Origin::Restore { made_ms },
+        None => Origin::Backup,
+    })
 }
 
 /// The teams to which the changes of a client are confined; `None` for an administrator.
@@ -371,46 +307,20 @@ async fn delete_document(
     path: web::Path<(String, String)>,
 ) -> Result<HttpResponse, HttpError> {
     let document = name(path)?;
-    let expected = revision::expected(&request)?;
-    node.consensus.read_barrier().await?;
-    let seen = node.consensus.applied_index();
-    if editing::rules_without_robot(&node, &request, &document).await?.is_some() {
-        let current = text_at(&node, &document, seen).await?.map_or(0, |(revision, _)| revision);
-        if expected.is_some_and(|expected| expected != current) {
-            return Err(Refusal::DocumentChanged { name: document, current }.into());
+    let terms = Terms::at(revision::expected(&request)?);
+    let is_administrator = owned(&request)?.is_none();
+    match document.kind() {
+        DocumentKind::Scanner if is_administrator => {
+            Err(refused("without this document, no scan would count: use `flotilla scanner retire-key`, or edit it"))
         }
-        let changes = editing::apply(&node, &request, Vec::new(), vec![document], Terms::since(seen, false)).await?;
-        return Ok(respond(&changes));
+        DocumentKind::Revocations if is_administrator => {
+            node.consensus.read_barrier().await?;
+            let (revision, _) = text_at(&node, &document, u64::MAX).await?.ok_or_else(|| unknown(&document))?;
+            let reason = "revocations are permanent: the users can log in again and make new tokens".to_owned();
+            Ok(changed(&node, &request, vec![ChangedDocument::skipped(document, revision, reason)]).await)
+        }
+        _ => Ok(respond(&editing::apply(&node, &request, Vec::new(), vec![document], terms).await?)),
     }
-    if owned(&request)?.is_some() {
-        let terms = Terms::at(expected);
-        return Ok(
-            changed(&node, &request, owners::change(&node, &request, Vec::new(), vec![document], terms).await?).await
-        );
-    }
-    if document.kind() == DocumentKind::Scanner {
-        return Err(refused(
-            "without this document, no scan would count: use `flotilla scanner retire-key`, or edit it",
-        ));
-    }
-    if document.kind() == DocumentKind::Revocations {
-        let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
-        let (revision, _) = stored.ok_or_else(|| unknown(&document))?;
-        let mut skipped = ChangedDocument::new(document, revision, DocumentResult::Skipped);
-        skipped.warnings.push("revocations are permanent: the users can log in again and make new tokens".to_owned());
-        return Ok(changed(&node, &request, vec![skipped]).await);
-    }
-    let copies =
-        CopyChanges::take(&node, &mut Vec::new(), &mut vec![document.clone()], CopyHandling::EndOrRefuse).await?;
-    if !copies.results.is_empty() {
-        return Ok(removed(&node, &request, end_copies(&node, copies).await?).await);
-    }
-    let (mut changes, _) = applying::plan(&node, Vec::new(), vec![document.clone()], Terms::default(), None).await?;
-    let condition = expected.map(DocumentCondition::At);
-    let delete = || commit(&node, Vec::new(), vec![document.clone()], condition, Terms::default());
-    let revision = replanning(delete).await?;
-    changes.iter_mut().for_each(|change| change.revision = revision);
-    Ok(removed(&node, &request, changes).await)
 }
 
 /// Lists the versions of a document, newest first.
@@ -496,16 +406,10 @@ async fn applied(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDoc
     changed(node, request, changes).await
 }
 
-/// Adds the warnings about nodes that cannot use the files of documents, or may still accept ended secrets.
+/// Adds the warnings about nodes that cannot use the files of documents, or may still accept revoked secrets.
 async fn warn_of_nodes(node: &Node, changes: &mut [ChangedDocument]) {
     file_warnings::warn_of_files(node, changes).await;
     unconfirmed::warn_of_secrets(node, changes).await;
-}
-
-/// The response for a deletion.
-async fn removed(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedDocument>) -> HttpResponse {
-    unconfirmed::warn_of_secrets(node, &mut changes).await;
-    changed(node, request, changes).await
 }
 
 async fn changed(node: &Node, request: &HttpRequest, changes: Vec<ChangedDocument>) -> HttpResponse {

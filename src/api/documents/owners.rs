@@ -4,18 +4,20 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::command::OwnerChange;
 use flotilla_raft::second_site::FollowRecord;
-use flotilla_raft::secrets::{SecretTerms, affects_secrets};
+use flotilla_raft::secrets::affects_secrets;
 use flotilla_raft::{Command, DocumentKind, DocumentName, Refusal, WholeState as _};
 use tokio::sync::Mutex;
 
-use super::applying::{ATTEMPTS_MAX, Terms, end_copies, plan, space_change, unavailable};
+use super::applying::{ATTEMPTS_MAX, plan, revoke_in_copies, unavailable};
 use super::copies::{CopyChanges, CopyHandling};
 use super::{ChangedDocument, DocumentResult, ListedVersion};
 use crate::api::propose;
+use crate::documents::Document;
 use crate::documents::access::Permission;
 use crate::documents::ownership::{Ownership, OwnershipError};
+use crate::documents::plan::{ChangePlan, Terms};
+use crate::documents::proposal::Proposal;
 use crate::documents::teams::Teams;
-use crate::documents::{self, Document, account_changes};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::check_again;
 use crate::http::request::client;
@@ -141,7 +143,7 @@ async fn attempt(
         let put = put.clone();
         let deleted = deleted.clone();
         move |ownership: &Ownership<'_>| {
-            // The site that leads may have removed this owner, and a token that ends here would end there, too.
+            // The site that leads may have removed this owner, and a token that is revoked here would be revoked there, too.
             if ownership.registry.follows()?.iter().any(FollowRecord::awaits_accounts) {
                 return Err(denied("another site has taken over: make this change there"));
             }
@@ -157,14 +159,13 @@ async fn attempt(
     };
     let forgotten = ask(node, &teams, check).await?;
 
-    let copies = CopyChanges::take(node, &mut put, &mut deleted, CopyHandling::EndOrRefuse).await?;
-    let (mut changes, differing) = plan(node, put, deleted.clone(), terms, Some(teams)).await?;
+    let copies = CopyChanges::take(node, &mut put, &mut deleted, CopyHandling::RevokeOrRefuse).await?;
+    let ChangePlan { mut changes, differing } = plan(node, put, deleted.clone(), terms, Some(teams)).await?;
     check_nothing_new_at_replica(node, &changes).await?;
     if !terms.is_dry_run && (!differing.is_empty() || !deleted.is_empty()) {
-        let space = space_change(node, &differing, &deleted).await.map_err(without_other_documents)?;
-        let batch = documents::batch(differing, deleted, None, space);
-        let change = account_changes::change(&node.consensus, batch, SecretTerms::default()).await;
-        let change = OwnerChange { change: change.map_err(unavailable)?, decided_at, forgotten };
+        let proposal = Proposal { put: differing, deleted, ..Proposal::default() };
+        let change = proposal.change(&node.consensus, &node.documents).await.map_err(unavailable);
+        let change = OwnerChange { change: change.map_err(without_other_documents)?, decided_at, forgotten };
         let revision = match propose(node, Command::ChangeAsOwner(Box::new(change))).await {
             Err(error) if matches!(error.status_code(), StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT) => {
                 return Ok(None);
@@ -175,7 +176,7 @@ async fn attempt(
             change.revision = revision;
         }
     }
-    changes.extend(if terms.is_dry_run { copies.results } else { end_copies(node, copies).await? });
+    changes.extend(if terms.is_dry_run { copies.results } else { revoke_in_copies(node, copies).await? });
     Ok(Some(changes))
 }
 
@@ -209,11 +210,11 @@ pub(crate) fn without_other_documents(error: HttpError) -> HttpError {
 async fn confirm(node: &Node, changes: &mut [ChangedDocument]) {
     let newest = changes.iter().map(|change| change.revision).max().unwrap_or_default();
     let unconfirmed = node.consensus.wait_applied_everywhere(newest.max(node.consensus.applied_index())).await;
-    let may_end_token = |change: &&mut ChangedDocument| {
+    let may_revoke_token = |change: &&mut ChangedDocument| {
         affects_secrets(&change.document)
             && !matches!(change.result, DocumentResult::Created | DocumentResult::Unchanged)
     };
-    let Some(change) = changes.iter_mut().rfind(may_end_token) else { return };
+    let Some(change) = changes.iter_mut().rfind(may_revoke_token) else { return };
     let followers = node.maintenance.followers().statuses().await;
     if !unconfirmed.is_empty() || !followers.is_ok_and(|followers| followers.iter().all(|follower| !follower.silent)) {
         change.warnings.push("a node or a replica site may accept revoked tokens until it has caught up".to_owned());

@@ -7,12 +7,13 @@ use flotilla_raft::{DocumentKind, DocumentName, Refusal, WholeState as _};
 
 #[cfg(test)]
 use super::DocumentChanges;
-use super::applying::{Terms, put_on_terms};
+use super::applying::put_on_terms;
 use super::{ChangedDocument, FLOTILLA_PRUNE_CHECK, audit_notes, changed, documents_or_none, refused, unchanged_since};
 use crate::documents::merge::Origin;
 use crate::documents::pipelines::{Pipeline, PipelineRun};
-use crate::documents::source::{DocumentSource, SyncError, SyncPlan, SyncWarning};
-use crate::documents::{Document, former_sources};
+use crate::documents::plan::Terms;
+use crate::documents::source::{DocumentSource, SyncPlan, SyncWarning};
+use crate::documents::{ChangeError, Document, former_sources};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
@@ -115,14 +116,9 @@ pub(super) async fn sync(node: &Node, documents: Vec<Document>, terms: SyncTerms
         if postpones {
             postponed = plan.postpone(level, |documents| in_force.defined_with(&registry, documents, &[]))?;
         }
-        Ok::<_, SyncError>((plan, postponed))
+        Ok::<_, ChangeError>((plan, postponed))
     };
-    let plan = blocking_http(move || match plan() {
-        Ok(plan) => Ok(plan),
-        Err(SyncError::Storage(error)) => Err(error.into()),
-        Err(SyncError::Refused(reason)) => Err(refused(reason)),
-    });
-    let (SyncPlan { put, deleted, warnings, .. }, postponed) = plan.await?;
+    let (SyncPlan { put, deleted, warnings, .. }, postponed) = blocking_http(plan).await?;
     // With 503, a pipeline would wait for something that only a person may do.
     if let Some(Document { name, .. }) = put.iter().find(|document| document.level > level) {
         return Err(HttpError::conflict(format!(

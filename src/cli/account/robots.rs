@@ -5,21 +5,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use flotilla_raft::{Actor, DocumentKind};
+use flotilla_raft::DocumentKind;
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 
 use super::{AccountExists, GroupChange, create, current, name, replace, show_groups};
-use crate::access::token::new_robot_token;
+use crate::access::robots::new_token;
 use crate::api::documents::DocumentVersions;
 use crate::cli::options::{NoQuestion, Query};
 use crate::cli::preview::{tell_effects, tell_notes};
-use crate::cli::teams::{self, TeamOwner};
+use crate::cli::teams::TeamOwner;
 use crate::client::api::{self, Node, if_not_admin};
 use crate::client::documents::{tell_warnings, text_at};
-use crate::documents::access::AccessRules;
 use crate::documents::account::{Robot, RobotToken};
-use crate::terminal::output::{complain, progress, say_empty, table, time};
+use crate::terminal::output::{complain, say_empty, table, time};
 use crate::values::timestamp::{self, now, rfc3339};
 
 /// Manage robots, their groups and tokens
@@ -158,9 +157,6 @@ impl AddRobot {
         tell_expiry(&query, &robot);
         changes.iter().for_each(tell_warnings);
         changes.iter().for_each(tell_notes);
-        if let Some(team) = &team {
-            suggest_rule(&query.node, &name, team).await;
-        }
         Ok(())
     }
 
@@ -191,27 +187,6 @@ fn explain_refusal(error: anyhow::Error, name: &str) -> anyhow::Error {
     error
 }
 
-/// Says how the new robot of a team gets rights, unless a rule names it.
-async fn suggest_rule(node: &Node, robot: &str, team: &str) {
-    let subject = Actor::Robot(robot).to_string();
-    let mut documents = vec![team];
-    // An owner may not read the default rules, and the audit log would record the attempt.
-    if matches!(teams::TeamOwner::with_short_list(node).await, Ok(None)) {
-        documents.push("default");
-    }
-    for document in documents {
-        let rules = AccessRules::parse(&teams::access_text(node, document).await.unwrap_or_default());
-        if rules.is_ok_and(|rules| !rules.granted(std::slice::from_ref(&subject)).is_empty()) {
-            return;
-        }
-    }
-    let Some(found) = teams::find(node, team).await else { return };
-    complain(format_args!(
-        "note: it has no rights until a rule names it. With `flotilla edit access/{team}`, add one like:"
-    ));
-    progress(teams::example_rule(&found, &subject));
-}
-
 impl Token {
     async fn run(self) -> anyhow::Result<()> {
         let Self { name, revoke, expires, query, .. } = self;
@@ -223,14 +198,11 @@ impl Token {
         };
         let (token, stored) = lifetime.new_token();
         let created = json!({ "name": name, "token": token, "expires": stored.expires });
-        if revoke {
-            robot.tokens.clear();
-        }
-        let keeps_previous = robot.tokens.last().is_some_and(|last| last.expires_at().is_none_or(|end| end > now()));
-        robot.add_token(stored);
+        robot.add_token(stored, revoke);
+        let keeps_previous = robot.tokens.iter().rev().skip(1).any(|it| it.expires_at().is_none_or(|end| end > now()));
         let changes = replace(&query.node, &robot, &text, revision).await?;
-        let ended = if revoke { format!("revoked all earlier tokens of {name}\n") } else { String::new() };
-        query.show(&created, |_| format!("{ended}token: {token}"))?;
+        let revoked = if revoke { format!("revoked all earlier tokens of {name}\n") } else { String::new() };
+        query.show(&created, |_| format!("{revoked}token: {token}"))?;
         tell_expiry(&query, &robot);
         if keeps_previous {
             complain("note: the previous token stays valid. To revoke it, run this command with --revoke");
@@ -269,12 +241,10 @@ impl Lifetime {
     }
 
     fn new_token(self) -> (String, RobotToken) {
-        let (token, sha256) = new_robot_token();
-        let expires = match self {
-            Self::For(lifetime) => Some(rfc3339((now() + lifetime).as_millis() as u64)),
-            Self::Forever => None,
-        };
-        (token, RobotToken { sha256, expires })
+        match self {
+            Self::For(lifetime) => new_token(Some(lifetime), now()),
+            Self::Forever => new_token(None, now()),
+        }
     }
 }
 

@@ -69,6 +69,7 @@ impl RetireKey {
         if known.login.is_some() || known.awaits_key {
             known.retire_key();
             store(&self.node, known.text(known.level())?, revision).await?;
+            say("The key is retired, also at any site that shares its accounts with this one.");
         }
         say(
             "The scanner has no key now. For a new one, delete its Secret, or delete its file and run `flotilla scanner init`.",

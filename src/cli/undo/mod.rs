@@ -14,7 +14,6 @@ use super::documents::tell_changes;
 use super::options::{Consent, Format, Query};
 use crate::api::undo::UndoRequest;
 use crate::client::api::{self, Failure, Node};
-use crate::client::blocks;
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::registry::undo::{PushedKind, Reversal, UndoReport};
 use crate::terminal::confirm;
@@ -178,14 +177,10 @@ impl Undo {
         // Every client that is refused reads this, so it names no account.
         let reason = format!("pushed during an incident that began at {}", time(&self.since));
         let mut block = Block::new(&digests[0].to_string(), &reason, &digests.iter().copied().collect(), false);
-        // Named after all its digests, so that it never replaces a block with others.
+        // Named after all its digests, so that it never joins a block with others.
         let all = Vec::from_iter(digests.iter().flat_map(Digest::to_key));
         block.name = format!("undo-{:.12}", Digest::of(flotilla_storage::Algorithm::Sha256, &all).hex().to_string());
-        let text = |current: Option<Block>| current.is_none().then(|| block.text());
-        match api::with_retries(async || blocks::update(&self.node, &block.name, "", &text).await).await? {
-            Some(response) => tell_changes(&response.json().await?),
-            None => Ok(()),
-        }
+        tell_changes(&super::block::add(&self.node, &block).await?)
     }
 }
 

@@ -3,15 +3,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_raft::rules::SpaceRules;
 use flotilla_raft::{DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 
-use super::{DocumentError, InForce, NOW, StoredDocument, UnreadableDocument, Versioned};
-use crate::documents::access::AccessRules;
+use super::{DocumentError, InForce, NOW, UnreadableDocument, Versioned};
+use crate::documents::Document;
+use crate::documents::content::DocumentContent;
 use crate::documents::delegation::{self, has_teams, is_retention};
 use crate::documents::retention::RetentionRules;
 use crate::documents::teams::{Paths, Teams};
-use crate::documents::{Document, SpaceChange};
+
+/// What a change of documents does to the rules about space, which come from several documents.
+pub(in crate::documents) struct SpaceChange {
+    /// The rules after the change; `None` if they stay as they are.
+    pub(in crate::documents) rules: Option<SpaceRules>,
+    /// The revision of the last change to retention that this is based on.
+    pub(in crate::documents) revision: u64,
+}
 
 type RetentionDocuments = BTreeMap<DocumentName, Result<Arc<RetentionRules>, UnreadableDocument>>;
 
@@ -71,7 +80,7 @@ impl InForce {
     }
 
     /// What apply needs to know about retention for a change of documents; `None` if the change has no bearing on it.
-    pub(crate) fn space_change(
+    pub(in crate::documents) fn space_change(
         &self,
         registry: &Registry,
         new: &[Document],
@@ -112,11 +121,9 @@ impl InForce {
     ) -> Result<Result<Teams, UnreadableDocument>, StorageError> {
         let stored = self.0.access.at(registry, NOW)?;
         let parsed = match new.iter().find(|document| has_teams(&document.name)) {
-            Some(Document { name, text, .. }) => {
-                Some(StoredDocument::<AccessRules>::new(name.clone(), 0, 0, text.as_str().into()).parsed)
-            }
-            None if deleted.iter().any(has_teams) => None,
-            None => stored.iter().find(|stored| has_teams(&stored.name)).map(|stored| stored.parsed.clone()),
+            Some(Document { content: DocumentContent::Access(rules), .. }) => Some(Ok(rules.clone())),
+            _ if deleted.iter().any(has_teams) => None,
+            _ => stored.iter().find(|stored| has_teams(&stored.name)).map(|stored| stored.parsed.clone()),
         };
         Ok(parsed.transpose().map(|rules| rules.map(|rules| rules.teams().clone()).unwrap_or_default()))
     }
@@ -147,8 +154,10 @@ impl InForce {
         let stored = self.0.retention.at(registry, NOW)?;
         let mut all = BTreeMap::from_iter(stored.iter().map(|stored| (stored.name.clone(), stored.parsed.clone())));
         all.retain(|name, _| !deleted.contains(name));
-        for Document { name, text, .. } in new.iter().filter(|document| is_retention(&document.name)) {
-            all.insert(name.clone(), StoredDocument::new(name.clone(), 0, 0, text.as_str().into()).parsed);
+        for Document { name, content, .. } in new {
+            if let DocumentContent::Retention(rules) = content {
+                all.insert(name.clone(), Ok(rules.clone()));
+            }
         }
         Ok(all)
     }

@@ -13,9 +13,10 @@ use super::enforcement::NoWebhook;
 use super::notes::last_report;
 use super::work::database_flaw;
 use crate::admission::workloads::RunningScans;
-use crate::documents;
 use crate::documents::in_force::Versioned;
+use crate::documents::parse_all;
 use crate::documents::policy::{Mode, Policy};
+use crate::documents::proposal::Proposal;
 use crate::documents::scan_limit::FLAWS;
 use crate::documents::scan_settings::ScanSettings;
 use crate::documents::scanner::ScannerKeys;
@@ -208,7 +209,9 @@ async fn provide_key(node: &Node, keys: &Versioned<ScannerKeys>) -> anyhow::Resu
         ScannerKey::parse(&pem)?.registration(&keys.content)
     };
     if let Some(text) = registration.await.with_context(|| format!("cannot use the scanner's Secret {name}"))? {
-        let command = documents::put(documents::parse_all(&text)?, Some(DocumentCondition::At(revision)));
+        let condition = Some(DocumentCondition::At(revision));
+        let proposal = Proposal { put: parse_all(&text)?, condition, ..Proposal::default() };
+        let command = proposal.command(&node.consensus, &node.documents).await?;
         actor::on_behalf_of(Actor::Operator.into(), node.consensus.propose(Uuid::new_v4(), command)).await?.result?;
         tracing::info!(name, "registered the scanner's key");
     }

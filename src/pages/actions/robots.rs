@@ -1,5 +1,7 @@
 //! Adds the robots of a team, gives them new tokens, and deletes them.
 
+use std::time::Duration;
+
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
 use flotilla_raft::pull_counts::DAY_MS;
@@ -12,14 +14,13 @@ use super::members::{PERMISSIONS, RulesChange, patterns_field, rights_table};
 use super::results::{ActionResult, NewToken};
 use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_about};
-use crate::access::token::new_robot_token;
+use crate::access::robots;
 use crate::api::documents::DocumentChanges;
 use crate::documents::account::{Robot, RobotToken, check_name};
 use crate::documents::members;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
 use crate::registry::view::View;
-use crate::values::timestamp::rfc3339;
 
 /// For how many days a token can be valid, with the words.
 const LIFETIMES: [(&str, &str); 4] =
@@ -206,11 +207,8 @@ impl RobotChange {
     async fn renewal(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
         let (name, mut robot) = existing(step, documents).await?;
         let earlier_tokens = working_tokens(step, &robot).await?;
-        if step.field("earlier") == "end" {
-            robot.tokens.clear();
-        }
         let (token, stored) = new_token(step)?;
-        robot.add_token(stored);
+        robot.add_token(stored, step.field("earlier") == "end");
         let kept_tokens = working_tokens(step, &robot).await?.saturating_sub(1);
         Ok(Self {
             name,
@@ -243,8 +241,8 @@ impl RobotChange {
     fn details(&self, team: &str) -> Markup {
         let tokens = self.robot.as_ref().map(|robot| robot.tokens.as_slice()).unwrap_or_default();
         let earlier = match self.kept_tokens {
-            0 => "All of them end at once",
-            kept if kept < self.earlier_tokens => "The current one keeps working, and the one before it ends",
+            0 => "All of them are revoked at once",
+            kept if kept < self.earlier_tokens => "The current one keeps working, and the one before it is revoked",
             _ => "The current one keeps working",
         };
         html! { dl {
@@ -312,11 +310,10 @@ fn robot_name(text: &str) -> Result<DocumentName, HttpError> {
 
 /// A token that expires as the field `days` says, and what is stored of it.
 fn new_token(step: &ActionStep<'_>) -> Result<(String, RobotToken), HttpError> {
-    let expires = match step.field("days").parse::<u64>() {
-        Ok(days @ 1..=DAYS_MAX) => Some(rfc3339(step.node.consensus.now_ms() + days * DAY_MS)),
+    let lifetime = match step.field("days").parse::<u64>() {
+        Ok(days @ 1..=DAYS_MAX) => Some(Duration::from_millis(days * DAY_MS)),
         _ if step.field("days") == "never" => None,
         _ => return Err(invalid("choose when the token expires")),
     };
-    let (token, sha256) = new_robot_token();
-    Ok((token, RobotToken { sha256, expires }))
+    Ok(robots::new_token(lifetime, Duration::from_millis(step.node.consensus.now_ms())))
 }

@@ -58,6 +58,21 @@ fn one_command_overrules_a_replica_which_cannot_stop_the_primary_again() -> Resu
 }
 
 #[test]
+fn a_notice_with_the_highest_number_can_be_overruled() -> Result<()> {
+    on_sites(async |a, _| {
+        let site = "1".repeat(32);
+        let query = format!("follower={site}&repositories=team/**&accounts=false&level=11&number={}", u64::MAX);
+        a.client().post(&format!("/api/v1/source/take-over?{query}")).await?.expect(&[204])?;
+        ensure!(upload_status(a, APP).await? == 403);
+        succeeds(a, &["follow", "take-over", "--yes"]).await?;
+        let query = format!("follower={site}&repositories=team/**&accounts=false&level=11");
+        let said = a.client().get(&format!("/api/v1/source/site?{query}")).await?.expect(&[200])?.text();
+        ensure!(said.contains(r#""number":1001"#), "{said}");
+        push_small(a, APP, "v1").await.map(drop)
+    })
+}
+
+#[test]
 fn a_primary_with_a_follow_document_only_believes_the_site_that_it_asks() -> Result<()> {
     on_sites(async |a, b| {
         super::bad_days::pair(a, b, SCOPE).await?;

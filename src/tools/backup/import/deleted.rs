@@ -105,7 +105,8 @@ impl Import {
     async fn compare_documents(&self, plan: &ImportPlan) -> anyhow::Result<(BTreeSet<DocumentName>, Vec<String>)> {
         let mut deleted = BTreeSet::new();
         let mut replaced = Vec::new();
-        let mut wanted = plan.documents.blocks_of(&plan.images)?;
+        let mut wanted =
+            Vec::from_iter(plan.documents.blocks_of(&plan.images).into_iter().map(|(document, _)| document));
         wanted.extend(&plan.documents.others);
         if self.everything {
             wanted.extend(&plan.documents.blocks);

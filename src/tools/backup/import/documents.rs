@@ -1,27 +1,24 @@
 //! Applies the documents of an archive. Blocks are only ever widened, because those in force may be newer.
 
-use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use flotilla_raft::rules::glob;
 use flotilla_raft::{DocumentKind, DocumentName};
-use flotilla_storage::planted::Bug;
-use flotilla_storage::{Algorithm, Digest};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::options::Import;
 use super::source::{ImportSource, WantedImage};
-use crate::api::blocks::BlockedTags;
+use crate::api::blocks::ImportedBlock;
 use crate::api::documents::{DocumentChanges, DocumentResult};
 use crate::client::api::{self, Failure, GaveUp};
-use crate::client::blocks;
 use crate::client::documents::{reviving, tell_warnings};
-use crate::documents::block::{Block, DIGESTS_MAX};
+use crate::documents::block::Block;
+use crate::documents::content::DocumentContent;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::parts::in_changes;
 use crate::documents::{Document, join, parse_stored};
-use crate::terminal::output::{complain, counted, say};
+use crate::terminal::output::{complain, say};
 use crate::tools::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, time_ms};
 use crate::tools::backup::store::Archive;
 use crate::tools::backup::{revoked, roles};
@@ -58,6 +55,8 @@ pub(super) struct ArchivedDocuments {
     all: Option<Descriptor>,
     /// The annotations of the entry that the blocks come from.
     block_notes: BTreeMap<String, String>,
+    /// The tags that have named the images of each block.
+    former_tags: BTreeMap<String, BTreeSet<FormerTag>>,
     pub(super) blocks: Vec<Document>,
     /// Empty without `--everything`.
     pub(super) others: Vec<Document>,
@@ -88,9 +87,15 @@ impl ArchivedDocuments {
                 }
             };
             found.block_notes = candidate.annotations.clone();
+            match candidate.annotations.get(BLOCKED_TAGS).map(|text| serde_json::from_str(text)).transpose() {
+                Ok(tags) => found.former_tags = tags.unwrap_or_default(),
+                // The images are still blocked, so this must not keep them from being imported.
+                Err(error) => complain(format_args!(
+                    "warning: pods may use tags that have named blocked images without a digest: {error}"
+                )),
+            }
             for document in documents {
-                let is_replaced = everything && Bug::ImportReplacesBlocks.is_planted();
-                if document.name.kind() == DocumentKind::Block && !is_replaced {
+                if document.name.kind() == DocumentKind::Block {
                     found.blocks.push(document);
                 } else if everything {
                     found.others.push(document);
@@ -112,15 +117,9 @@ impl ArchivedDocuments {
     }
 
     /// The blocks that stop any of some images.
-    pub(super) fn blocks_of(&self, images: &[WantedImage]) -> anyhow::Result<Vec<&Document>> {
+    pub(super) fn blocks_of(&self, images: &[WantedImage]) -> Vec<(&Document, &Block)> {
         let digests: HashSet<_> = images.iter().filter_map(|(_, image)| Some(image.as_ref()?.digest)).collect();
-        let mut found = Vec::new();
-        for document in &self.blocks {
-            if Block::parse(&document.text)?.digests.iter().any(|digest| digests.contains(digest)) {
-                found.push(document);
-            }
-        }
-        Ok(found)
+        blocks_in(&self.blocks).filter(|(_, block)| block.digests.iter().any(|it| digests.contains(it))).collect()
     }
 
     /// When a block was made, in milliseconds since the Unix epoch.
@@ -143,13 +142,13 @@ impl Import {
         documents: &ArchivedDocuments,
         images: &[WantedImage],
     ) -> anyhow::Result<()> {
-        for Document { text, .. } in documents.blocks_of(images)? {
-            let image = Block::parse(text)?.image;
+        for (document, block) in documents.blocks_of(images) {
+            let image = &block.image;
             if self.dry_run {
                 say(format_args!("{image} would be blocked, as it was when it was exported."));
                 continue;
             }
-            let applied = self.apply_block(source, documents, text).await;
+            let applied = self.apply_block(source, documents, document, block).await;
             applied.with_context(|| {
                 format!("nothing was imported, because {image} has to be blocked first, by an administrator")
             })?;
@@ -157,7 +156,7 @@ impl Import {
         Ok(())
     }
 
-    /// Applies the ended secrets, blocks, roles and other documents of the archive. Returns `false` if a restore has to
+    /// Applies the revocations, blocks, roles and other documents of the archive. Returns `false` if a restore has to
     /// go on without some of the other documents.
     pub(super) async fn apply_documents(
         &self,
@@ -184,8 +183,9 @@ impl Import {
             }
             revoked::restore(&self.node, records).await.context("cannot restore the revocations")?;
         }
-        for Document { name, text, .. } in &documents.blocks {
-            self.apply_block(source, &documents, text).await.with_context(|| format!("cannot apply {name}"))?;
+        for (document, block) in blocks_in(&documents.blocks) {
+            let applied = self.apply_block(source, &documents, document, block).await;
+            applied.with_context(|| format!("cannot apply {}", document.name))?;
         }
         let Some(entry) = &documents.all else { return Ok(true) };
         roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
@@ -250,98 +250,43 @@ impl Import {
         Ok(())
     }
 
-    /// Creates a block, or adds its digests to the one with its name. If one block cannot stop what both do, it gets
-    /// another name.
+    /// Sends a block, with the tags that the archive has for it. The node only ever widens the block in force.
     async fn apply_block(
         &self,
         source: &ImportSource,
         documents: &ArchivedDocuments,
-        text: &str,
+        document: &Document,
+        block: &Block,
     ) -> anyhow::Result<()> {
-        let mut block = Block::parse(text)?;
-        let query = source.terms(documents.block_ms(&block.name)).added_to("");
-        if !self.merge_block(&block, text, &query).await? {
-            block.name = format!("restored-{:.16}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex());
-            let is_merged = self.merge_block(&block, &block.text(), &query).await?;
-            ensure!(
-                is_merged,
-                "block/{} blocks something else: apply it under another name, and delete it",
-                block.name
-            );
-        }
-        // The images are blocked already, so this must not keep them from being imported.
-        if let Err(error) = self.add_former_tags(&block.name, documents, &Block::parse(text)?.name, &query).await {
-            complain(format_args!(
-                "warning: pods may use tags that have named the blocked {} without a digest: {error:#}",
-                block.image
-            ));
+        let wanted = glob(&self.repository)?;
+        let moved = |tag: FormerTag| FormerTag { repository: self.into.clone().unwrap_or(tag.repository), ..tag };
+        let tags = documents.former_tags.get(&block.name).into_iter().flatten().cloned().map(moved);
+        let former_tags = tags.filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
+        let imported = ImportedBlock { text: document.text.clone(), former_tags };
+        let path = source.terms(documents.block_ms(&block.name)).added_to("/api/v1/blocks/import");
+        let fill = |request: RequestBuilder| request.json(&imported).timeout(api::RETRY_TIMEOUT);
+        let response = self.node.open(Method::POST, &path, fill).await?;
+        ensure!(
+            response.status() != StatusCode::NOT_FOUND,
+            "this node runs an earlier release: upgrade the nodes first, or import with the CLI of their release"
+        );
+        let DocumentChanges { changes, .. } = api::accepted(response).await?.json().await?;
+        for change in &changes {
+            if change.result.is_made() {
+                say(format_args!("Blocked {}, as it was when it was exported ({}).", block.image, change.document));
+            }
+            tell_warnings(change);
         }
         Ok(())
     }
-
-    /// Adds the tags that the archive has for a block, unless the history here has them as well.
-    async fn add_former_tags(
-        &self,
-        name: &str,
-        documents: &ArchivedDocuments,
-        exported_name: &str,
-        query: &str,
-    ) -> anyhow::Result<()> {
-        let Some(text) = documents.block_notes.get(BLOCKED_TAGS) else { return Ok(()) };
-        let mut exported: BTreeMap<String, BTreeSet<FormerTag>> = serde_json::from_str(text)?;
-        let wanted = glob(&self.repository)?;
-        let moved = |tag: FormerTag| FormerTag { repository: self.into.clone().unwrap_or(tag.repository), ..tag };
-        let tags = exported.remove(exported_name).into_iter().flatten().map(moved);
-        let tags: BTreeSet<FormerTag> = tags.filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
-        if tags.is_empty() {
-            return Ok(());
-        }
-        let (BlockedTags { mut blocks }, _) = self.node.get("/api/v1/blocks/tags").await?;
-        let tags = &tags - &blocks.remove(name).unwrap_or_default();
-        let left = RefCell::new(Vec::new());
-        let widened = |current: Option<Block>| {
-            if tags.is_empty() {
-                return None;
-            }
-            let mut block = current?;
-            left.replace(block.add_former_tags(tags.iter().cloned()));
-            Some(block.text())
-        };
-        blocks::update(&self.node, name, query, &widened).await.map_err(Failure::into_error)?;
-        let left = left.into_inner();
-        let Some(first) = left.first() else { return Ok(()) };
-        bail!(
-            "the block has no room for {}, from {first} on; block them as NAME:TAG@DIGEST",
-            counted(left.len(), "tag")
-        )
-    }
-
-    /// Returns whether the block with its name now stops what `block` does. `text` is used if there is none.
-    async fn merge_block(&self, block: &Block, text: &str, query: &str) -> anyhow::Result<bool> {
-        let name = &block.name;
-        let fits = Cell::new(true);
-        let merged = |current: Option<Block>| {
-            fits.set(current.as_ref().is_none_or(|current| can_merge(current, block)));
-            match current {
-                Some(mut current) => (fits.get() && current.widen(block)).then(|| current.text()),
-                None => Some(text.to_owned()),
-            }
-        };
-        if blocks::update(&self.node, name, query, &merged).await.map_err(Failure::into_error)?.is_some() {
-            say(format_args!("Blocked {}, as it was when it was exported (block/{name}).", block.image));
-        }
-        Ok(fits.get())
-    }
 }
 
-/// Whether one block can stop everything that these two do. A block without digests stops its tag whatever that points
-/// at, and would no longer do so with a digest.
-fn can_merge(one: &Block, other: &Block) -> bool {
-    let digests: BTreeSet<_> = one.digests.iter().chain(&other.digests).collect();
-    one.image == other.image
-        && one.stops_any_digest() == other.stops_any_digest()
-        && one.digests.is_empty() == other.digests.is_empty()
-        && digests.len() <= DIGESTS_MAX
+/// The blocks among some documents, each with its content.
+fn blocks_in(documents: &[Document]) -> impl Iterator<Item = (&Document, &Block)> {
+    documents.iter().filter_map(|document| match &document.content {
+        DocumentContent::Block(block) => Some((document, block.as_ref())),
+        _ => None,
+    })
 }
 
 #[cfg(test)]
