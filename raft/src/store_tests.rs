@@ -184,6 +184,32 @@ async fn a_copy_is_the_state_at_the_log_id_that_it_names_while_applies_go_on() {
     assert!((1..next).all(there));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_are_found_after_every_position_in_blocks_of_many_rows() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (mut state, store, _) = StateStore::open(dir.path(), Levels::SUPPORTED, 0).expect("a state");
+    let with_many_tags = |index: u64| {
+        let Entry { log_id, payload } = manifest(index);
+        let EntryPayload::Normal(proposal) = payload else { panic!("a proposal") };
+        let mut proposal = Proposal::clone(&proposal);
+        let Command::PutManifest(put) = &mut proposal.command else { panic!("a manifest") };
+        put.tags = (0..index % 4 * 20).map(|number| format!("t{index}-{number}").parse().expect("a tag")).collect();
+        Entry { log_id, payload: EntryPayload::Normal(Arc::new(proposal)) }
+    };
+    apply(&mut state, [founding()].into_iter().chain((1..=40).map(with_many_tags))).await;
+
+    let registry = Registry::new(store);
+    let places = |after: Place, limit: usize| {
+        Vec::from_iter(registry.all_changes(after, limit).expect("read").into_iter().map(|(place, _)| place))
+    };
+    let all = places(Place::default(), usize::MAX);
+    assert!(all.len() >= 1200, "{}", all.len());
+    for after in all.iter().copied().chain((0..=41).map(Place::after)) {
+        let expected = Vec::from_iter(all.iter().copied().filter(|place| *place > after).take(3));
+        assert_eq!(places(after, 3), expected, "after {after:?}");
+    }
+}
+
 /// Changes are spread over many rows, which a reader sees one after the other.
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_are_read_without_a_gap_while_applies_go_on() {

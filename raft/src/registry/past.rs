@@ -10,7 +10,7 @@ use crate::answer::Answer;
 use crate::cursor::Place;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{Change, Changed, FormerManifest, ManifestRecord, TagVersion};
-use crate::state_machine::journal::{CHANGES, REQUESTS, envelopes};
+use crate::state_machine::journal::{CHANGES, REQUESTS, envelopes, leading_parts};
 use crate::state_machine::keys;
 use crate::state_store::AppliedRow;
 
@@ -263,9 +263,9 @@ impl Registry {
         let applied = applied.and_then(|row| row.log_id).map_or(0, |log_id| log_id.index);
 
         let mut changes = Vec::new();
-        let mut row_before = CHANGES.before(after.revision);
+        let mut row_before = self.row_before_changes(after)?;
         loop {
-            let rows = self.stored_rows(&CHANGES.rows(), row_before.as_deref(), CHANGE_ROWS)?;
+            let rows = self.stored_rows(&CHANGES.rows(), row_before.as_deref(), CHANGE_ROWS.min(limit).max(1))?;
             for envelope in rows.iter().flat_map(|(_, row)| envelopes(row)) {
                 let envelope = self.close_if_damaged(envelope)?;
                 let (place, change): (Place, Change) = self.decoded(envelope)?;
@@ -284,6 +284,22 @@ impl Registry {
                 return Ok(changes);
             }
         }
+    }
+
+    /// The key after which a scan finds all changes after a position, and hardly any others. Transactions can fill a
+    /// block with hundreds of rows, so a binary search finds the last row that begins at the position or earlier.
+    fn row_before_changes(&self, after: Place) -> Result<Option<Vec<u8>>, StorageError> {
+        let can_skip_through = |part: u32| -> Result<bool, StorageError> {
+            let key = CHANGES.row(after.revision, part);
+            let Some((_, next_row)) = self.stored_rows(&CHANGES.rows(), Some(&key), 1)?.pop() else { return Ok(false) };
+            let Some(envelope) = envelopes(&next_row).next() else { return Ok(false) };
+            let (first, _): (Place, Change) = self.decoded(self.close_if_damaged(envelope)?)?;
+            Ok(first <= after)
+        };
+        Ok(match leading_parts(can_skip_through)?.checked_sub(1) {
+            Some(part) => Some(CHANGES.row(after.revision, part)),
+            None => CHANGES.before(after.revision),
+        })
     }
 }
 

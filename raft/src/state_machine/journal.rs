@@ -29,7 +29,8 @@ impl Journal {
         keys::journal(self.space)
     }
 
-    fn row(&self, index: u64, part: u32) -> Vec<u8> {
+    /// The key of a row in the block that contains an index.
+    pub(crate) fn row(&self, index: u64, part: u32) -> Vec<u8> {
         keys::journal_row(self.space, index / self.span, part)
     }
 
@@ -77,28 +78,32 @@ impl Journal {
     /// cannot run out: the commands of a block's entries would have to be larger than [`crate::wire::MESSAGE_MAX`]
     /// allows.
     fn parts(&self, state: &State<'_>) -> Result<u32, StorageError> {
-        let exists = |part: u32| state.exists(&self.row(state.index(), part));
-        if !exists(0)? {
-            return Ok(0);
-        }
-
-        // Double the upper bound until it is beyond the last row, then bisect.
-        let mut present = 0;
-        let mut absent = 1;
-        while absent < u32::MAX && exists(absent)? {
-            present = absent;
-            absent = absent.saturating_mul(2);
-        }
-        while absent - present > 1 {
-            let middle = present + (absent - present) / 2;
-            if exists(middle)? {
-                present = middle;
-            } else {
-                absent = middle;
-            }
-        }
-        Ok(absent)
+        leading_parts(|part| state.exists(&self.row(state.index(), part)))
     }
+}
+
+/// Counts the parts of a block for which `holds` is true. These must come before all others.
+pub(crate) fn leading_parts(holds: impl Fn(u32) -> Result<bool, StorageError>) -> Result<u32, StorageError> {
+    if !holds(0)? {
+        return Ok(0);
+    }
+
+    // Double the upper bound until it is beyond the last such part, then bisect.
+    let mut inside = 0;
+    let mut beyond = 1;
+    while beyond < u32::MAX && holds(beyond)? {
+        inside = beyond;
+        beyond = beyond.saturating_mul(2);
+    }
+    while beyond - inside > 1 {
+        let middle = inside + (beyond - inside) / 2;
+        if holds(middle)? {
+            inside = middle;
+        } else {
+            beyond = middle;
+        }
+    }
+    Ok(beyond)
 }
 
 /// The envelopes in a row.
