@@ -1,9 +1,13 @@
 //! What nodes exchange so that each has the changes of all runs. The receiver answers with the last number that it has of
 //! each run, so the sender remembers nothing, and a node with a new or an older disk catches up by itself.
+//!
+//! Every start of a node adds a run. So an exchange begins with a [`RunSummary`], and only lists all runs if the receiver
+//! has something else of the ended ones.
 
 use std::collections::BTreeMap;
 use std::io;
 
+use flotilla_storage::{Algorithm, Digest};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -15,14 +19,27 @@ use crate::access::audit::gaps::{Gap, GapCause};
 /// An offer ends with the line that brings it to this many bytes.
 const OFFER_BYTES: usize = 1 << 20;
 
-/// The number of the last change that a node has of each run.
+/// The number of the last change that a node has of each run. A node that agrees with a [`RunSummary`] names its
+/// fingerprint in place of the ended runs.
 pub(crate) type HeldChanges = BTreeMap<Uuid, u64>;
 
 /// What a node has, and some changes that the receiver lacks.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ChangeOffer {
+    /// Has no runs if there is a summary.
     coverage: LogCoverage,
+    /// Nodes of the previous release ignore it, and answer with all their runs.
+    summary: Option<RunSummary>,
     batches: Vec<OfferedBatch>,
+}
+
+/// The runs of a node in short.
+#[derive(Serialize, Deserialize)]
+struct RunSummary {
+    /// The runs that may still get changes.
+    current: BTreeMap<Uuid, NodeRun>,
+    /// The fingerprint of all other runs.
+    ended: Uuid,
 }
 
 /// The changes of a run in a range of numbers. Those that the sender has deleted are among its gaps.
@@ -37,7 +54,12 @@ struct OfferedBatch {
 impl ChangeOffer {
     /// Whether a node with these changes has all that the sender had.
     pub(crate) fn is_covered_by(&self, held: &HeldChanges) -> bool {
-        self.coverage.runs.iter().all(|(id, run)| held.get(id).is_none_or(|last| *last >= run.last))
+        let runs = match &self.summary {
+            Some(summary) if !held.contains_key(&summary.ended) => return false,
+            Some(summary) => &summary.current,
+            None => &self.coverage.runs,
+        };
+        runs.iter().all(|(id, run)| held.get(id).is_none_or(|last| *last >= run.last))
     }
 }
 
@@ -59,7 +81,39 @@ impl ChangeFiles {
                 batches.push(batch);
             }
         }
-        ChangeOffer { coverage: self.coverage(), batches }
+        let summary = self.summary();
+        if held.is_empty() || held.contains_key(&summary.ended) {
+            let coverage = LogCoverage { runs: BTreeMap::new(), ..self.coverage() };
+            return ChangeOffer { coverage, summary: Some(summary), batches };
+        }
+        ChangeOffer { coverage: self.coverage(), summary: None, batches }
+    }
+
+    /// Takes the newest run of each member for current. A wrong guess only makes the fingerprints differ.
+    fn summary(&self) -> RunSummary {
+        let mut oldest_first = Vec::from_iter(&self.index.runs);
+        oldest_first.sort_by_key(|(id, run)| (**id == self.index.own, run.began_ms));
+        let newest_by_node = BTreeMap::from_iter(oldest_first.into_iter().map(|(id, run)| (&run.node, (id, run))));
+        let mut current = BTreeMap::new();
+        for (id, run) in newest_by_node.into_values() {
+            if *id == self.index.own || (!run.is_closed && run.removed_ms.is_none()) {
+                current.insert(*id, run.clone());
+            }
+        }
+        RunSummary { ended: self.fingerprint_without(&current), current }
+    }
+
+    /// A hash of everything that an exchange could change about the runs that are not `current`.
+    fn fingerprint_without(&self, current: &BTreeMap<Uuid, NodeRun>) -> Uuid {
+        let mut described = Vec::new();
+        for (id, run) in self.index.runs.iter().filter(|(id, _)| !current.contains_key(id)) {
+            described.extend(id.as_bytes());
+            described.extend(run.last.to_be_bytes());
+            described.extend(run.updates.to_be_bytes());
+            described.push(u8::from(run.is_closed));
+        }
+        let hash = Digest::of(Algorithm::Sha256, &described).to_key();
+        Uuid::from_bytes(hash.last_chunk().copied().unwrap_or_default())
     }
 
     /// Adds the lines to a batch, and ends it early once it has `room` bytes.
@@ -85,9 +139,29 @@ impl ChangeFiles {
 
     /// Stores what is new in an offer, except for the runs that had ended by `expired_ms`.
     pub(super) fn accept(&mut self, offer: ChangeOffer, expired_ms: u64) -> io::Result<HeldChanges> {
-        let ChangeOffer { coverage, batches } = offer;
+        let ChangeOffer { coverage, summary, batches } = offer;
         coverage.gaps.into_iter().for_each(|gap| self.gaps.add(gap));
-        for (id, run) in &coverage.runs {
+        let Some(RunSummary { current, ended }) = summary else {
+            self.store(&coverage.runs, batches, expired_ms)?;
+            return Ok(self.held());
+        };
+        // A node that knew a run without the earlier ones would not report that it lacks their changes.
+        if self.fingerprint_without(&current) != ended {
+            return Ok(self.held());
+        }
+        self.store(&current, batches, expired_ms)?;
+        let mut held = self.held();
+        held.retain(|id, _| current.contains_key(id));
+        held.insert(ended, 0);
+        Ok(held)
+    }
+
+    fn held(&self) -> HeldChanges {
+        self.index.runs.iter().map(|(id, run)| (*id, run.last)).collect()
+    }
+
+    fn store(&mut self, runs: &BTreeMap<Uuid, NodeRun>, batches: Vec<OfferedBatch>, expired_ms: u64) -> io::Result<()> {
+        for (id, run) in runs {
             if !self.index.runs.contains_key(id) && run.through_ms > expired_ms {
                 self.index.runs.insert(
                     *id,
@@ -102,7 +176,7 @@ impl ChangeFiles {
                 self.index.runs.entry(batch.run).or_default().last = batch.last;
             }
         }
-        for (id, offered) in coverage.runs.iter().filter(|(id, _)| **id != self.index.own) {
+        for (id, offered) in runs.iter().filter(|(id, _)| **id != self.index.own) {
             if let Some(run) = self.index.runs.get_mut(id)
                 && run.last >= offered.last
             {
@@ -110,6 +184,6 @@ impl ChangeFiles {
                 run.catch_up_with(offered);
             }
         }
-        Ok(self.index.runs.iter().map(|(id, run)| (*id, run.last)).collect())
+        Ok(())
     }
 }

@@ -17,9 +17,27 @@ fn add(store: &ChangeStore, who: &str, count: usize) {
     store.add(&vec![record; count]).unwrap();
 }
 
-fn copy(from: &ChangeStore, to: &ChangeStore) {
-    let held = to.accept(from.offer(&HeldChanges::new()).unwrap()).unwrap();
-    to.accept(from.offer(&held).unwrap()).unwrap();
+/// Returns the bytes that were exchanged.
+fn copy(from: &ChangeStore, to: &ChangeStore) -> usize {
+    copy_without(from, to, "")
+}
+
+/// The receiver does not know the field `unknown` of offers.
+fn copy_without(from: &ChangeStore, to: &ChangeStore, unknown: &str) -> usize {
+    let mut held = HeldChanges::new();
+    let mut bytes = 0;
+    for _ in 0..5 {
+        let offer = from.offer(&held).unwrap();
+        let mut sent = serde_json::to_value(&offer).unwrap();
+        bytes += sent.to_string().len();
+        sent.as_object_mut().unwrap().remove(unknown);
+        held = to.accept(serde_json::from_value(sent).unwrap()).unwrap();
+        bytes += serde_json::to_string(&held).unwrap().len();
+        if offer.is_covered_by(&held) {
+            return bytes;
+        }
+    }
+    panic!("the exchange does not end");
 }
 
 impl ChangeReader for Vec<String> {
@@ -62,6 +80,43 @@ fn changes_pass_from_node_to_node_once_and_only_a_crash_leaves_a_gap() {
     copy(&first, &third);
     assert_eq!(count(&third, "user:ann"), 65);
     assert_eq!(causes(&third, "user:ann"), []);
+}
+
+#[test]
+fn ended_runs_are_only_listed_to_a_node_that_lacks_something_of_them() {
+    let dir = tempfile::tempdir().unwrap();
+    for _ in 0..30 {
+        add(&start(dir.path(), "n1"), "user:ann", 2);
+    }
+    let [first, second] = ["n1", "n2"].map(|node| start(dir.path(), node));
+    assert!(copy(&first, &second) > 5000);
+    copy(&second, &first);
+    add(&first, "user:ann", 1);
+    for (from, to) in [(&first, &second), (&second, &first)] {
+        assert!(copy(from, to) < 3000);
+    }
+    assert_eq!(count(&second, "user:ann"), 61);
+
+    let mut files = second.files().unwrap();
+    let of_ended_run = files.index.segments.iter().find(|segment| segment.last == 2).unwrap();
+    fs::remove_file(of_ended_run.path(&second.dir)).unwrap();
+    files.check();
+    drop(files);
+    assert_eq!(count(&second, "user:ann"), 59);
+    copy(&first, &second);
+    assert_eq!(count(&second, "user:ann"), 61);
+}
+
+#[test]
+fn a_node_that_ignores_summaries_gets_all_runs_and_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    add(&start(dir.path(), "n1"), "user:ann", 2);
+    let [first, second] = ["n1", "n2"].map(|node| start(dir.path(), node));
+    add(&first, "user:ann", 3);
+    first.close().unwrap();
+    copy_without(&first, &second, "summary");
+    assert_eq!(count(&second, "user:ann"), 5);
+    assert_eq!(causes(&second, "user:ann"), [GapCause::Crashed]);
 }
 
 #[test]
