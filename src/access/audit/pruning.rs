@@ -13,9 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::gaps::{Gap, GapCause, Gaps};
+use super::lines::BlockIndex;
 use crate::access::fairness::{Holder, PoolUsage, Shortage};
 use crate::process::config::AuditConfig;
 use crate::values::timestamp::rfc3339;
@@ -111,9 +113,15 @@ impl LogShare {
 pub(super) struct Pruner {
     /// The bytes that the larger clients have in each finished file, so that it is only read once.
     written: HashMap<PathBuf, Vec<(Holder, usize)>>,
+    /// The lock of searches. One that ran while records move would miss them, or find them twice.
+    searching: Arc<Mutex<BlockIndex>>,
 }
 
 impl Pruner {
+    pub(super) fn new(searching: Arc<Mutex<BlockIndex>>) -> Self {
+        Self { searching, ..Self::default() }
+    }
+
     /// Deletes what is too much, or too old at the time `as_of`, and reports the clients whose records were deleted first.
     /// Does blocking I/O.
     pub(super) fn prune(&mut self, dir: &Path, share: &LogShare, as_of: Option<SystemTime>) -> io::Result<()> {
@@ -172,6 +180,7 @@ impl Pruner {
         share.note_deletion(*modified);
         self.written.remove(path);
         self.written.remove(&target);
+        let _searching = self.searching.lock();
         keep_others(path, &target, largest, *modified)?;
         Ok(Some(largest.clone()))
     }

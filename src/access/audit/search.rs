@@ -2,15 +2,18 @@
 
 use std::collections::HashSet;
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::AuditLog;
 use super::changes::ChangeReader;
 use super::filter::{AuditAction, AuditFilter};
+use super::lines::LineBlock;
 use super::operation::abbreviated;
 use super::paging::{AuditPage, NewestRecords};
-use super::pruning::files;
+use super::pruning::{CURRENT, files};
 use super::record::time_in;
 use super::writer::Log;
 use crate::values::timestamp::rfc3339;
@@ -30,7 +33,7 @@ pub(crate) enum SearchError {
     #[error("other searches of the audit log take too long; try again later")]
     Busy,
     #[error(transparent)]
-    Io(#[from] std::io::Error),
+    Io(#[from] io::Error),
 }
 
 impl AuditLog {
@@ -84,41 +87,94 @@ impl Log {
     /// A search reads up to all files, so there is only one at a time.
     fn search(&self, wanted: &AuditFilter, newest: &mut NewestRecords) -> Result<(), SearchError> {
         let mut index = self.0.searching.try_lock_for(SEARCH_WAIT).ok_or(SearchError::Busy)?;
-        let digests: HashSet<&str> = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
-        let mut oldest_seen: Option<String> = None;
+        let digests = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
+        let mut search = RequestSearch { wanted, digests, newest, oldest_seen: None };
+
+        // The current file is opened before the others are listed, so that it is found if it is renamed in between.
+        let current_path = self.0.dir.join(CURRENT);
+        let current = open(&current_path)?;
+        let mut current_inode = None;
+        if let Some(file) = &current {
+            current_inode = Some(file.metadata()?.ino());
+            search.read(file, index.blocks(&current_path, file)?)?;
+        }
         for (modified, path) in files(&self.0.dir)?.into_iter().rev() {
-            // The records and the file system must agree that the rest is too old, because a clock may have jumped.
-            let begins_at = newest.begins_at().max(wanted.since.as_str());
-            if oldest_seen.as_deref().is_some_and(|time| time < begins_at) && *latest_time(modified) < *begins_at {
-                break;
+            if path == current_path || (!index.contains(&path) && search.seems_too_old(modified)) {
+                continue;
             }
-            // It may have been renamed or deleted since it was listed.
-            let file = match File::open(path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                opened => opened?,
-            };
-            for block in index.blocks(&file)?.iter().rev() {
-                let Some(oldest) = &block.oldest else { continue };
-                if oldest_seen.as_ref().is_none_or(|seen| oldest < seen) {
-                    oldest_seen = Some(oldest.clone());
-                }
-                let is_too_old = *block.newest < *newest.begins_at().max(wanted.since.as_str());
-                if is_too_old || wanted.until.as_ref().is_some_and(|until| oldest >= until) {
+            if let Some(file) = open(&path)?
+                && Some(file.metadata()?.ino()) != current_inode
+            {
+                search.read(&file, index.blocks(&path, &file)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Indexes the finished files, so that no search has to read them whole. Does blocking I/O.
+    pub(super) fn index_files(&self) -> io::Result<()> {
+        self.0.searching.lock().forget_deleted_files();
+        for (_, path) in files(&self.0.dir)?.into_iter().rev().filter(|(_, path)| !path.ends_with(CURRENT)) {
+            if let Some(file) = open(&path)? {
+                self.0.searching.lock().blocks(&path, &file)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A search through the files of one log of requests.
+struct RequestSearch<'a> {
+    wanted: &'a AuditFilter,
+    /// The abbreviated digests of the filter.
+    digests: HashSet<&'a str>,
+    newest: &'a mut NewestRecords,
+    /// The earliest time in the files so far.
+    oldest_seen: Option<String>,
+}
+
+impl RequestSearch<'_> {
+    /// The time before which no record gets on the page.
+    fn begins_at(&self) -> &str {
+        self.newest.begins_at().max(&self.wanted.since)
+    }
+
+    /// Judges a file that has not been indexed yet. The records of later files and the file system must agree, because a
+    /// clock may have jumped.
+    fn seems_too_old(&self, modified: SystemTime) -> bool {
+        let begins_at = self.begins_at();
+        self.oldest_seen.as_deref().is_some_and(|time| time < begins_at) && *latest_time(modified) < *begins_at
+    }
+
+    fn read(&mut self, file: &File, blocks: &[LineBlock]) -> io::Result<()> {
+        for block in blocks.iter().rev() {
+            let Some(oldest) = &block.oldest else { continue };
+            if self.oldest_seen.as_ref().is_none_or(|seen| oldest < seen) {
+                self.oldest_seen = Some(oldest.clone());
+            }
+            if *block.newest < *self.begins_at() || self.wanted.until.as_ref().is_some_and(|until| oldest >= until) {
+                continue;
+            }
+            for line in block.read(file)?.split(|byte| *byte == b'\n') {
+                // After a crash, a line may be incomplete.
+                let Ok(line) = std::str::from_utf8(line) else { continue };
+                if time_in(line).is_some_and(|time| time < self.begins_at() || !self.wanted.includes_time(time)) {
                     continue;
                 }
-                for line in block.read(&file)?.split(|byte| *byte == b'\n') {
-                    // After a crash, a line may be incomplete.
-                    let Ok(line) = std::str::from_utf8(line) else { continue };
-                    if time_in(line).is_some_and(|time| time < newest.begins_at() || !wanted.includes_time(time)) {
-                        continue;
-                    }
-                    if let Ok(Some(record)) = wanted.record_in(line, &digests) {
-                        newest.add(record);
-                    }
+                if let Ok(Some(record)) = self.wanted.record_in(line, &self.digests) {
+                    self.newest.add(record);
                 }
             }
         }
         Ok(())
+    }
+}
+
+/// `None` if the file has been renamed or deleted.
+fn open(path: &Path) -> io::Result<Option<File>> {
+    match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
     }
 }
 
@@ -165,6 +221,19 @@ mod tests {
         let transaction = log.search(&wanted, FOUND_MAX).expect("read").records;
         assert!(transaction.len() == 1 && transaction[0].who == "robot:ci" && transaction[0].node == "n1");
         assert!(!log.is_broken());
+    }
+
+    #[test]
+    fn a_record_from_before_the_clock_went_back_is_found_in_an_old_file() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("audit-1.jsonl");
+        std::fs::write(&path, serde_json::to_string(&record(50)).expect("JSON") + "\n").expect("written");
+        File::open(&path).and_then(|file| file.set_modified(UNIX_EPOCH)).expect("dated");
+        let log = AuditLog::start(folder.path(), "n1", &config(1 << 20)).expect("started");
+        log.add(&record(1));
+        log.close();
+        log.0.known.index_files().expect("indexed");
+        assert_eq!(found(&log, 40, None, None), ["team/app-50"]);
     }
 
     #[test]

@@ -66,8 +66,8 @@ pub(super) struct AuditState {
     is_closed: AtomicBool,
     /// How many records were lost since the last one that is on disk.
     lost: AtomicU64,
-    /// Held while files are searched.
-    pub(super) searching: Mutex<BlockIndex>,
+    /// Held while files are searched, and while records move between files.
+    pub(super) searching: Arc<Mutex<BlockIndex>>,
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -99,7 +99,7 @@ impl Log {
             is_behind: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             lost: AtomicU64::new(0),
-            searching: Mutex::default(),
+            searching: Arc::default(),
             writer: Mutex::default(),
         }))
     }
@@ -219,6 +219,7 @@ fn open(dir: &Path) -> std::io::Result<File> {
 
 impl AuditWriter {
     fn new(log: Log, share: LogShare) -> Self {
+        let pruner = Pruner::new(log.0.searching.clone());
         let mut writer = Self {
             log,
             share,
@@ -230,7 +231,7 @@ impl AuditWriter {
             unsafe_since_ms: now_ms(),
             pruning: None,
             must_prune: false,
-            pruner: Arc::default(),
+            pruner: Arc::new(Mutex::new(pruner)),
         };
         if let Err(error) = writer.reopen() {
             writer.fail(&error);
@@ -372,8 +373,8 @@ impl AuditWriter {
         self.reopen()
     }
 
-    /// Deletes old files if a new one was begun, or enough time has passed. In another thread, because it may read them,
-    /// and records must not wait.
+    /// Deletes old files if a new one was begun, or enough time has passed, and indexes the others. In another thread,
+    /// because it reads them, and records must not wait.
     fn prune(&mut self) {
         let is_due = self.must_prune || self.log.is_expiry_due();
         if !is_due || self.pruning.as_ref().is_some_and(|thread| !thread.is_finished()) {
@@ -383,9 +384,13 @@ impl AuditWriter {
         let dir = self.shared().dir.clone();
         let share = self.share.clone();
         let pruner = self.pruner.clone();
+        let log = self.log.clone();
         let prune = move || {
             if let Err(error) = pruner.lock().prune(&dir, &share, as_of) {
                 tracing::warn!(%error, dir = %dir.display(), "cannot delete old audit files");
+            }
+            if let Err(error) = log.index_files() {
+                tracing::warn!(%error, dir = %dir.display(), "cannot index the audit files");
             }
         };
         self.pruning = std::thread::Builder::new().name("audit-pruning".to_owned()).spawn(prune).ok();
