@@ -28,6 +28,7 @@ use super::account::{Robot, User};
 use super::block::{Block, Blocks};
 use super::cluster::ExpectedCluster;
 use super::follow::Follow;
+use super::footprint::{Footprint, Footprints};
 use super::hook::Hook;
 use super::images::ImageRules;
 use super::issuer::Issuer;
@@ -235,7 +236,7 @@ impl InForce {
     pub(crate) fn flaws(&self, registry: &Registry) -> Result<Vec<(DocumentName, String)>, StorageError> {
         let reviews = self.reviews(registry)?;
         let defined = Defined::by(reviews.values().map(|review| &review.references));
-        let flaw = |DocumentReview { flaw, references }: DocumentReview| {
+        let flaw = |DocumentReview { flaw, references, .. }: DocumentReview| {
             flaw.or_else(|| defined.flaw(&references)).or_else(|| defined.without_public(&references))
         };
         Ok(reviews.into_iter().filter_map(|(name, review)| Some((name, flaw(review)?))).collect())
@@ -254,6 +255,11 @@ impl InForce {
     /// The names of all documents, without the deleted ones.
     pub(crate) fn names(&self, registry: &Registry) -> Result<Vec<DocumentName>, StorageError> {
         Ok(self.reviews(registry)?.into_keys().collect())
+    }
+
+    /// The memory that each document takes.
+    pub(crate) fn footprints(&self, registry: &Registry) -> Result<Footprints, StorageError> {
+        Ok(self.reviews(registry)?.into_iter().map(|(name, review)| (name, review.footprint)).collect())
     }
 
     /// The files that the documents of all kinds name.
@@ -446,6 +452,7 @@ struct StoredDocument<T> {
 struct DocumentReview {
     flaw: Option<String>,
     references: References,
+    footprint: Footprint,
 }
 
 impl<T: FromDocument> StoredDocument<T> {
@@ -460,7 +467,9 @@ impl<T: FromDocument> StoredDocument<T> {
         self.review.get_or_init(|| match (&self.parsed, Document::parse(1, &self.text)) {
             (Err(unreadable), _) => refused(format!("this release cannot read it: {}", unreadable.reason)),
             (_, Err(invalid)) => refused(invalid.to_string()),
-            (_, Ok(Document { flaw, references, .. })) => DocumentReview { flaw, references },
+            (_, Ok(Document { flaw, references, .. })) => {
+                DocumentReview { flaw, references, footprint: Footprint::new(self.text.clone()) }
+            }
         })
     }
 

@@ -22,6 +22,7 @@ pub(crate) mod demand;
 pub(crate) mod exception;
 pub(crate) mod files;
 pub(crate) mod follow;
+pub(crate) mod footprint;
 pub(crate) mod former_sources;
 pub(crate) mod former_tag;
 pub(crate) mod hook;

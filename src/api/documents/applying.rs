@@ -28,7 +28,7 @@ use crate::documents::screening::Screened;
 use crate::documents::source::SyncWarning;
 use crate::documents::team_review::{TeamReview, keep_teams};
 use crate::documents::teams::Teams;
-use crate::documents::{self, Document, SpaceChange, account_changes};
+use crate::documents::{self, Document, SpaceChange, account_changes, footprint};
 use crate::events::hooks::{filter_warning, receiver_warnings};
 use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
@@ -350,6 +350,10 @@ pub(super) async fn plan(
             change.warnings = in_force.deletion_warnings(&registry, name, &touched)?;
             change.warnings.extend(teams.warnings(name, None)?);
             changes.push(change);
+        }
+        if !terms.origin.is_backup() || owned.is_some() {
+            footprint::check_change(&in_force.footprints(&registry)?, &differing, &gone, level, owned.is_some())
+                .map_err(refused)?;
         }
         if !terms.origin.is_backup() {
             let author = ChangeAuthor { name: &actor, owned: owned.as_ref(), has_read: terms.has_read() };

@@ -29,7 +29,7 @@ use crate::documents::revocations::shown_text;
 use crate::documents::rights::RightChange;
 use crate::documents::source::is_empty_list;
 use crate::documents::teams::Teams;
-use crate::documents::{CHANGE_MAX, Document, parse_stored};
+use crate::documents::{CHANGE_MAX, Document, footprint, parse_stored};
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -298,9 +298,15 @@ pub(super) async fn documents_or_none(
     let body = body.map_err(|error| error.if_too_large(too_large))?;
     let memory = node.oci.memory_to_read(body.len()).await?;
     let is_form = request.content_type() == "application/x-www-form-urlencoded";
+    let is_restored = Restore::of(request)?.is_some();
+    let registry = node.consensus.registry().clone();
+    let in_force = node.documents.clone();
     blocking_http(move || {
         let _memory = memory;
         let text = text::decode(&body).map_err(refused)?;
+        if footprint::may_have_anchors(&text) && !is_restored {
+            footprint::check_anchors(&text, &in_force.footprints(&registry)?).map_err(refused)?;
+        }
         if may_be_none && is_empty_list(&text) {
             return Ok(Vec::new());
         }

@@ -79,6 +79,23 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ("Versions of a document that are kept", "raft/src/state_machine/documents.rs", "VERSIONS_MAX"),
     ("Size of a document", "src/documents/mod.rs", "DOCUMENT_MAX"),
     ("Size of all documents in one `apply`", "src/documents/mod.rs", "CHANGE_MAX"),
+    (
+        "Estimated memory of users, policies, hooks and other documents",
+        "src/documents/footprint.rs",
+        "GENERAL_MEMORY_MAX",
+    ),
+    ("Estimated memory of blocks", "src/documents/footprint.rs", "BLOCKS_MEMORY_MAX"),
+    (
+        "Estimated memory of robots and named access and retention documents",
+        "src/documents/footprint.rs",
+        "DELEGABLE_MEMORY_MAX",
+    ),
+    ("The part of that memory that owners can fill", "src/documents/footprint.rs", "OWNED_MEMORY_MAX"),
+    (
+        "Estimated memory of the new documents with anchors in one `apply`",
+        "src/documents/footprint.rs",
+        "EXPANDED_MEMORY_MAX",
+    ),
     ("Digests in a block", "src/documents/block.rs", "DIGESTS_MAX"),
     ("Characters in the reason of a block", "src/documents/block.rs", "REASON_MAX"),
     ("Rules or namespaces of a policy; patterns in one rule", "src/documents/policy.rs", "LIST_MAX"),
