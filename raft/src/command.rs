@@ -19,6 +19,7 @@ pub(crate) use self::caching::SightingId;
 pub use self::caching::{CacheNotes, Sighting, UpstreamVisibility};
 pub use self::following::{FirstRole, FollowAction, FollowCommand, FollowStart};
 pub use self::restoring::{ImportedTag, RestoreAction, RestoreStart, RestoreStep};
+use crate::annotations::Annotations;
 use crate::clock::ClockAction;
 use crate::cursor::Cursor;
 use crate::level;
@@ -361,8 +362,8 @@ pub struct TagRollback {
 
 impl TagRollback {
     fn bulk_bytes(&self) -> usize {
-        let annotations = self.referrers.iter().flat_map(|(_, referrer)| &referrer.annotations);
-        let annotation_bytes: usize = annotations.map(|(key, value)| key.len() + value.len()).sum();
+        let annotation_bytes: usize =
+            self.referrers.iter().map(|(_, referrer)| referrer.annotations.encoded_bytes()).sum();
         self.deleted.len() * DIGEST_BYTES + annotation_bytes
     }
 }
@@ -421,9 +422,6 @@ const COPIED_CHANGE_BYTES: usize = TAG_CHANGE_BYTES + 200;
 
 /// The approximate size of an encoded [`Retained`] without its pattern of repositories, in bytes.
 const RETAINED_BYTES: usize = 24;
-
-/// The size of the two lengths that are encoded with the key and the value of an annotation, in bytes.
-const ANNOTATION_LENGTHS_BYTES: usize = 16;
 
 /// The approximate size of changed documents and of the rules that are made from them, in bytes.
 fn documents_bytes(changes: &[DocumentChange], retained: &[Retained]) -> usize {
@@ -803,8 +801,8 @@ pub struct ManifestPut {
     pub subject: Option<Digest>,
     /// `artifactType`, or the media type of the config if there is none. Lists of referrers show it.
     pub artifact_type: Option<String>,
-    /// The manifest's annotations, if it has a subject. Lists of referrers show them.
-    pub annotations: Vec<(String, String)>,
+    /// The manifest's annotations, if it has a subject, for its [`Referrer`].
+    pub annotations: Annotations,
     /// Applied only if each of the tags meets this condition.
     pub condition: Option<Condition>,
     /// Digests that appear in a document of an unknown type. They need not exist, but are kept if they do.
@@ -815,8 +813,6 @@ impl ManifestPut {
     fn bulk_bytes(&self) -> usize {
         let digests: usize =
             [&self.blobs, &self.manifests, &self.either, &self.mentions].into_iter().map(Vec::len).sum();
-        let annotations =
-            self.annotations.iter().map(|(key, value)| key.len() + value.len() + ANNOTATION_LENGTHS_BYTES);
-        self.body.inline_bytes() + annotations.sum::<usize>() + digests * DIGEST_BYTES
+        self.body.inline_bytes() + self.annotations.encoded_bytes() + digests * DIGEST_BYTES
     }
 }

@@ -106,7 +106,7 @@ async fn a_change_is_recorded_with_the_actor_that_its_task_works_for() {
         either: Vec::new(),
         subject: None,
         artifact_type: None,
-        annotations: Vec::new(),
+        annotations: Default::default(),
         condition: None,
         mentions: Vec::new(),
     };

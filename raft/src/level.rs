@@ -126,6 +126,9 @@ pub const ONE_WRITER: u32 = 11;
 /// A primary without a `follow` document stops taking pushes when a replica says that it has taken over.
 pub const TAKE_OVER_NOTICES: u32 = 11;
 
+/// Lists take the annotations of a large referrer from its manifest, so the log only needs their beginnings.
+pub const LARGE_REFERRERS: u32 = 11;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -11,6 +11,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod actor;
+mod annotations;
 mod answer;
 pub mod clock;
 pub mod command;
@@ -57,6 +58,7 @@ pub mod wire;
 mod wire_tests;
 
 pub use actor::Actor;
+pub use annotations::Annotations;
 pub use answer::{Answer, Collected, Outcome, Refusal};
 pub use command::{
     Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, TagRollback,

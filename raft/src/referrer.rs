@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::annotations::Annotations;
+
 /// A manifest in the list of its subject's referrers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Referrer {
@@ -11,6 +13,14 @@ pub struct Referrer {
     pub size: u64,
     /// The artifact type of the manifest.
     pub artifact_type: Option<String>,
-    /// The annotations of the manifest, as keys and values.
-    pub annotations: Vec<(String, String)>,
+    /// The annotations of the manifest. They may be abridged if it [is large](Self::is_large).
+    pub annotations: Annotations,
+}
+
+impl Referrer {
+    /// Whether a manifest of this size in bytes has too much room for annotations to repeat them in the log and the state.
+    /// Lists then take them from the manifest itself, which they rely on: never raise this size.
+    pub fn is_large(size: u64) -> bool {
+        size > 64 << 10
+    }
 }

@@ -76,7 +76,7 @@ pub(crate) fn manifest(index: u64) -> Entry {
         either: Vec::new(),
         subject: None,
         artifact_type: None,
-        annotations: Vec::new(),
+        annotations: Default::default(),
         condition: None,
         mentions: Vec::new(),
     };

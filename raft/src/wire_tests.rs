@@ -131,7 +131,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
         either: vec![digest("cache")],
         subject: Some(digest("subject")),
         artifact_type: Some("application/example".into()),
-        annotations: vec![("a".into(), "b".into())],
+        annotations: [("a", "b")].into_iter().collect(),
         condition: Some(Condition::At(digest("before"))),
         mentions: vec![digest("mentioned")],
     };
@@ -910,7 +910,7 @@ fn rows_of_state_keep_their_form() {
         media_type: "application/example".into(),
         size: 8,
         artifact_type: None,
-        annotations: vec![("a".into(), "b".into())],
+        annotations: [("a", "b")].into_iter().collect(),
     };
     golden("row-referrer", Kind::Row, &referrer);
     golden("row-long", Kind::LongRow, &Head { parts: 163 });

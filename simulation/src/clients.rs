@@ -100,7 +100,7 @@ fn push(number: Number, tag: char, condition: Option<Condition>) -> Command {
         either: Vec::new(),
         subject: None,
         artifact_type: None,
-        annotations: Vec::new(),
+        annotations: Default::default(),
         condition,
         mentions: Vec::new(),
     }))

@@ -14,6 +14,7 @@ pub(crate) mod credential_helper;
 pub(crate) mod credentials;
 pub(crate) mod duration;
 pub(crate) mod escape;
+pub(crate) mod json;
 pub(crate) mod lenient;
 pub(crate) mod name;
 pub(crate) mod password;

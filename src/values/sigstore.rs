@@ -16,6 +16,7 @@ use sigstore_verify::types::{Artifact, Bundle, HashAlgorithm, Sha256Hash, Signat
 use sigstore_verify::{CertificateError, Error, TimestampError, TransparencyLogError, VerificationPolicy, Verifier};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::values::json::RawJson;
 use crate::values::timestamp::now;
 
 /// The claims of a certificate that a signer can require, besides its issuer and identity.
@@ -280,9 +281,13 @@ impl Unverified {
     }
 
     fn malformed(bundle: &[u8], error: &serde_json::Error) -> Self {
-        let bundle: serde_json::Value = serde_json::from_slice(bundle).unwrap_or_default();
-        let entry = &bundle["verificationMaterial"]["tlogEntries"][0]["kindVersion"];
-        match (entry["kind"].as_str(), entry["version"].as_str()) {
+        let [material] = RawJson::parse(bundle).fields(["verificationMaterial"]);
+        let [entries] = material.fields(["tlogEntries"]);
+        let mut first_entry = None;
+        entries.each_element(|entry| _ = first_entry.get_or_insert(entry));
+        let [kind_version] = first_entry.unwrap_or_default().fields(["kindVersion"]);
+        let [kind, version] = kind_version.fields(["kind", "version"]).map(RawJson::text);
+        match (kind.as_deref(), version.as_deref()) {
             (Some("intoto"), Some("0.0.1")) => {
                 Self::because("log entries of the kind intoto 0.0.1 are not supported: attest with cosign 2.2 or later")
             }

@@ -45,8 +45,8 @@ pub(super) fn tab(page: &ImagePage<'_>) -> Markup {
     }
 }
 
-fn annotations<'a>(page: &'a ImagePage<'_>) -> impl Iterator<Item = (&'a String, &'a String)> {
-    let below = page.only_platform.iter().flat_map(|image| &image.manifest.annotations);
+fn annotations<'a>(page: &'a ImagePage<'_>) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let below = page.only_platform.iter().flat_map(|image| image.manifest.annotations.iter());
     page.image.manifest.annotations.iter().chain(below)
 }
 
@@ -62,7 +62,7 @@ fn settings_card(settings: &[(&'static str, String)]) -> Markup {
     ui::card("Container settings", &html! {}, &content)
 }
 
-fn annotations_card(annotations: &[(&String, &String)]) -> Markup {
+fn annotations_card(annotations: &[(&str, &str)]) -> Markup {
     let head = html! { th { "Name" } th { "Value" } };
     let rows = html! { @for (name, value) in annotations.iter().take(LINES_MAX) { tr {
         td.wrap { code { bdi { (limited(name)) } } }

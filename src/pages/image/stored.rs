@@ -1,14 +1,17 @@
 //! Reads the manifest and the configuration of an image through the client's view.
 
+use bytes::Bytes;
 use flotilla_storage::Digest;
 use serde_json::Value;
 
 use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::memory::Share;
 use crate::node::Node;
 use crate::registry::image::{Descriptor, Manifest, TITLE};
 use crate::registry::oci::content;
 use crate::registry::view::{Handout, Item, Purpose, Repository};
 use crate::trust::inspection::platform_name;
+use crate::values::json;
 
 /// The largest manifest or configuration that is shown, in bytes.
 const DOCUMENT_MAX: u64 = 1 << 20;
@@ -23,6 +26,8 @@ pub(super) struct Image {
     pub(super) config: Value,
     /// Why the configuration cannot be read now, although the repository holds it.
     pub(super) config_failure: Option<String>,
+    /// The memory of `document` and `config`.
+    memory: Share,
 }
 
 impl Image {
@@ -35,13 +40,15 @@ impl Image {
             read.resolve(&pointer)
         });
         let Some(digest) = found.await? else { return Ok(None) };
-        let Some(document) = json_document(node, repository, Item::Manifest(digest)).await? else { return Ok(None) };
-        let manifest = Manifest::of(&document).with_blobs_as_layers();
-        let mut image = Self { digest, document, manifest, config: Value::Null, config_failure: None };
+        let Some(bytes) = shown_bytes(node, repository, Item::Manifest(digest)).await? else { return Ok(None) };
+        let mut memory = node.oci.lists.share();
+        let document = parse(&bytes, &mut memory)?;
+        let manifest = Manifest::read(&bytes).with_blobs_as_layers();
+        let mut image = Self { digest, document, manifest, config: Value::Null, config_failure: None, memory };
         if let Some(config) = &image.manifest.config {
             // The rest of the page is still useful while the nodes with this blob are down.
-            match json_document(node, repository, Item::Blob(config.digest)).await {
-                Ok(found) => image.config = found.unwrap_or_default(),
+            match shown_bytes(node, repository, Item::Blob(config.digest)).await {
+                Ok(found) => image.config = parse(&found.unwrap_or_default(), &mut image.memory)?,
                 Err(error) => image.config_failure = Some(error.message()),
             }
         }
@@ -82,17 +89,23 @@ impl Image {
     }
 }
 
-/// Reads a manifest or a blob as JSON; `None` if the repository does not hold it. Null if it is blocked for this client, too large
-/// or no JSON.
-async fn json_document(node: &Node, repository: &Repository, item: Item) -> Result<Option<Value>, HttpError> {
+/// Reads a manifest or a blob; `None` if the repository does not hold it. Empty if it is blocked for this client, or too large.
+async fn shown_bytes(node: &Node, repository: &Repository, item: Item) -> Result<Option<Bytes>, HttpError> {
     let repository = repository.clone();
     let grant = match blocking_http(move || repository.content(item, Purpose::Describe)).await? {
         Some(Handout::Granted(grant)) if grant.size() <= DOCUMENT_MAX => grant,
-        Some(_) => return Ok(Some(Value::Null)),
+        Some(_) => return Ok(Some(Bytes::new())),
         None => return Ok(None),
     };
-    let bytes = content::read(&node.oci, &grant).await?;
-    Ok(Some(serde_json::from_slice(&bytes).unwrap_or_default()))
+    content::read(&node.oci, &grant).await.map(Some)
+}
+
+/// Parses a document, and adds what it takes to `memory`. Null if it is no JSON, or has too many values.
+fn parse(bytes: &[u8], memory: &mut Share) -> Result<Value, HttpError> {
+    if !memory.grow(json::tree_memory(bytes).unwrap_or(bytes.len())) {
+        return Err(HttpError::busy("other requests use too much memory; try again later"));
+    }
+    Ok(json::tree(bytes).unwrap_or_default())
 }
 
 /// The error for an image that does not exist.

@@ -4,13 +4,17 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_raft::Annotations;
 use flotilla_storage::Digest;
-use serde_json::Value;
 
 use super::platform::Platform;
+use crate::values::json::RawJson;
 
 /// The annotation with which BuildKit says which image of an index an attestation describes.
 const ATTESTED: &str = "vnd.docker.reference.digest";
+
+/// The most characters of a media type that an abridged descriptor keeps.
+const ABRIDGED_TYPE_CHARS: usize = 256;
 
 const INDEX_TYPES: [&str; 2] =
     ["application/vnd.oci.image.index.v1+json", "application/vnd.docker.distribution.manifest.list.v2+json"];
@@ -35,7 +39,7 @@ pub(crate) struct Manifest {
     pub(crate) manifests: Vec<Descriptor>,
     /// The manifest that this manifest is attached to.
     pub(crate) subject: Option<Descriptor>,
-    pub(crate) annotations: BTreeMap<String, String>,
+    pub(crate) annotations: Annotations,
 }
 
 /// What a manifest says about a blob or another manifest.
@@ -46,26 +50,31 @@ pub(crate) struct Descriptor {
     /// The size of the content, in bytes.
     pub(crate) size: u64,
     pub(crate) platform: Option<Platform>,
-    pub(crate) annotations: BTreeMap<String, String>,
+    pub(crate) annotations: Annotations,
 }
 
 impl Manifest {
     /// Parses a document. A large document takes long, so call this on a blocking thread.
     pub(crate) fn read(bytes: &[u8]) -> Self {
-        Self::of(&serde_json::from_slice(bytes).unwrap_or_default())
-    }
-
-    /// Reads a document that has been parsed as JSON.
-    pub(crate) fn of(document: &Value) -> Self {
-        let list = |name: &str| document[name].as_array().into_iter().flatten().filter_map(Descriptor::of).collect();
+        let [version, media_type, artifact_type, config, layers, manifests, subject, annotations] =
+            RawJson::parse(bytes).fields([
+                "schemaVersion",
+                "mediaType",
+                "artifactType",
+                "config",
+                "layers",
+                "manifests",
+                "subject",
+                "annotations",
+            ]);
         Self {
-            is_recognized: !document["schemaVersion"].is_null() || !document["mediaType"].is_null(),
-            artifact_type: document["artifactType"].as_str().filter(|kind| !kind.is_empty()).map(str::to_owned),
-            config: Descriptor::of(&document["config"]),
-            layers: list("layers"),
-            manifests: list("manifests"),
-            subject: Descriptor::of(&document["subject"]),
-            annotations: annotations(document),
+            is_recognized: version.exists() || media_type.exists(),
+            artifact_type: artifact_type.text().filter(|kind| !kind.is_empty()),
+            config: Descriptor::read(config),
+            layers: Descriptor::read_list(layers),
+            manifests: Descriptor::read_list(manifests),
+            subject: Descriptor::read(subject),
+            annotations: annotations.annotations(),
         }
     }
 
@@ -76,7 +85,7 @@ impl Manifest {
             digest: *digest,
             size: 0,
             platform: None,
-            annotations: BTreeMap::new(),
+            annotations: Annotations::default(),
         };
         Self { manifests: digests.iter().map(entry).collect(), ..Self::default() }
     }
@@ -114,19 +123,37 @@ impl Manifest {
 }
 
 impl Descriptor {
-    fn of(fields: &Value) -> Option<Self> {
+    fn read(descriptor: RawJson<'_>) -> Option<Self> {
+        let [digest, media_type, size, platform, annotations] =
+            descriptor.fields(["digest", "mediaType", "size", "platform", "annotations"]);
         Some(Self {
-            digest: fields["digest"].as_str()?.parse().ok()?,
-            media_type: fields["mediaType"].as_str().unwrap_or_default().to_owned(),
-            size: fields["size"].as_u64().unwrap_or_default(),
-            platform: Platform::of(&fields["platform"]),
-            annotations: annotations(fields),
+            digest: digest.text()?.parse().ok()?,
+            media_type: media_type.text().unwrap_or_default(),
+            size: size.number().unwrap_or_default(),
+            platform: Platform::read(platform),
+            annotations: annotations.annotations(),
         })
+    }
+
+    fn read_list(list: RawJson<'_>) -> Vec<Self> {
+        let mut descriptors = Vec::new();
+        list.each_element(|descriptor| descriptors.extend(Self::read(descriptor)));
+        descriptors
+    }
+
+    /// The descriptor with a limited size, for keeping those of many manifests. A signature can no longer be verified with it.
+    pub(crate) fn abridged(self) -> Self {
+        Self {
+            media_type: self.media_type.chars().take(ABRIDGED_TYPE_CHARS).collect(),
+            platform: self.platform.map(Platform::shortened),
+            annotations: self.annotations.abridged(),
+            ..self
+        }
     }
 
     /// The value of an annotation; empty if there is none.
     pub(crate) fn annotation(&self, name: &str) -> &str {
-        self.annotations.get(name).map_or("", String::as_str)
+        self.annotations.get(name).unwrap_or_default()
     }
 
     /// Whether the entry has the media type of an index. Entries of other types may be blobs, as in BuildKit's caches.
@@ -150,17 +177,16 @@ impl Descriptor {
     }
 }
 
-fn annotations(fields: &Value) -> BTreeMap<String, String> {
-    let all = fields["annotations"].as_object().into_iter().flatten();
-    all.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use flotilla_storage::Algorithm;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn read(document: &Value) -> Manifest {
+        Manifest::read(document.to_string().as_bytes())
+    }
 
     fn digest(name: &str) -> Digest {
         Digest::of(Algorithm::Sha256, name.as_bytes())
@@ -168,13 +194,13 @@ mod tests {
 
     #[test]
     fn an_odd_field_does_not_hide_the_others() {
-        let manifest = Manifest::of(&json!({
+        let manifest = read(&json!({
             "schemaVersion": "2", "config": null, "manifests": {}, "annotations": {"a": "b", "c": 1},
             "layers": [7, {"digest": "md5:0"}, {"digest": digest("a"), "size": 3, "annotations": null, "mediaType": 1}],
         }));
         assert!(manifest.is_recognized && manifest.manifests.is_empty());
         assert_eq!(Vec::from_iter(manifest.blobs().map(|blob| (blob.digest, blob.size))), [(digest("a"), 3)]);
-        assert_eq!(manifest.annotations, [("a".to_owned(), "b".to_owned())].into());
+        assert_eq!(manifest.annotations, Annotations::from_iter([("a", "b")]));
         assert!(["", "[]", "<html>", "{}"].iter().all(|junk| !Manifest::read(junk.as_bytes()).is_recognized));
     }
 
@@ -184,7 +210,7 @@ mod tests {
         let mut attestation = entry("attestation", "unknown");
         attestation["annotations"] = json!({ATTESTED: digest("arm")});
         let entries = [entry("amd", "amd64"), entry("arm", "arm64"), attestation, json!({"digest": digest("inner")})];
-        let index = Manifest::of(&json!({"manifests": entries}));
+        let index = read(&json!({"manifests": entries}));
         let platforms = ["linux/arm64".parse().unwrap()];
         let used = Vec::from_iter(index.entries_for(&platforms).map(|entry| entry.digest));
         assert_eq!(used, [digest("arm"), digest("inner")]);

@@ -5,6 +5,8 @@ use std::collections::HashSet;
 use flotilla_storage::{Algorithm, Digest};
 use serde_json::{Value, json};
 
+use crate::values::json::tree;
+
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 
 /// The manifest that has the entries of both merged manifests.
@@ -20,8 +22,8 @@ pub(crate) enum Merged {
 
 /// Merges two manifests; `None` unless both have layers, or both are indexes. Call this on a blocking thread.
 pub(crate) fn merged(first: &[u8], second: &[u8]) -> Option<Merged> {
-    let mut first: Value = serde_json::from_slice(first).ok()?;
-    let second: Value = serde_json::from_slice(second).ok()?;
+    let mut first = tree(first)?;
+    let second = tree(second)?;
     let list = ["layers", "manifests"].into_iter().find(|list| first[list].is_array() && second[list].is_array())?;
     // All signatures of an image have the same content. The signature itself is an annotation.
     let identity = |entry: &Value| {

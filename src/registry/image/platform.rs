@@ -5,6 +5,11 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
+use crate::values::json::RawJson;
+
+/// The fields of a platform in a descriptor or a configuration.
+const FIELDS: [&str; 4] = ["os", "architecture", "variant", "os.version"];
+
 /// An operating system and an architecture, such as `linux/arm64`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Platform {
@@ -17,14 +22,22 @@ pub(crate) struct Platform {
 }
 
 impl Platform {
+    /// Reads the platform in the configuration of an image. `None` if it names none.
+    pub(crate) fn of(config: &Value) -> Option<Self> {
+        Self::from_fields(FIELDS.map(|name| config[name].as_str().map(str::to_owned)))
+    }
+
     /// Reads the platform of a descriptor, or the configuration of an image. `None` if it names none.
-    pub(crate) fn of(fields: &Value) -> Option<Self> {
-        let text = |name: &str| fields[name].as_str().map(str::to_owned);
+    pub(crate) fn read(object: RawJson<'_>) -> Option<Self> {
+        Self::from_fields(object.fields(FIELDS).map(RawJson::text))
+    }
+
+    fn from_fields([os, architecture, variant, os_version]: [Option<String>; 4]) -> Option<Self> {
         Some(Self {
-            os: text("os")?,
-            architecture: text("architecture")?,
-            variant: text("variant").unwrap_or_default(),
-            os_version: text("os.version").unwrap_or_default(),
+            os: os?,
+            architecture: architecture?,
+            variant: variant.unwrap_or_default(),
+            os_version: os_version.unwrap_or_default(),
         })
     }
 

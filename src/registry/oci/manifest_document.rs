@@ -7,15 +7,15 @@
 
 mod unambiguous;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use flotilla_raft::Annotations;
 use flotilla_raft::json::Object;
 use flotilla_storage::Digest;
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::values::lenient;
+use crate::values::json::RawJson;
 use unambiguous::Flaw;
 
 pub(super) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -77,7 +77,7 @@ pub(crate) struct ManifestDocument {
     pub(crate) subject: Option<Digest>,
     pub(crate) artifact_type: Option<String>,
     /// The annotations of the manifest. They are only read if it has a subject.
-    pub(crate) annotations: Vec<(String, String)>,
+    pub(crate) annotations: Annotations,
     /// Digests that a document of an unknown type mentions, if it is JSON.
     pub(crate) mentions: Vec<Digest>,
 }
@@ -190,7 +190,7 @@ impl ManifestDocument {
         }
         if let Some(subject) = fields.descriptor("subject", fields.subject)? {
             self.subject = Some(subject.digest);
-            self.annotations = read_annotations(fields.annotations);
+            self.annotations = fields.annotations.map(RawJson::from).unwrap_or_default().annotations();
         }
         Ok(self)
     }
@@ -306,17 +306,16 @@ impl<'a> Fields<'a> {
             return Ok(Some(descriptor));
         }
 
-        let value: Value = read(path, value)?;
+        let [media_type, digest, urls] = RawJson::from(value).fields(["mediaType", "digest", "urls"]);
         // Go writes a descriptor that was never set with empty fields.
-        let Some(digest) = value["digest"].as_str().filter(|digest| !digest.is_empty()) else { return Ok(None) };
-        let urls = value["urls"].as_array().map(|urls| urls.iter().map(Value::to_string).collect());
+        let Some(digest) = digest.text().filter(|digest| !digest.is_empty()) else { return Ok(None) };
         let digest = digest.parse().map_err(|error| format!("{path}: {error}"))?;
-        Ok(Some(Descriptor {
-            media_type: lenient::text(&value, "mediaType").map(str::to_owned),
-            digest,
-            size: 0,
-            urls,
-        }))
+        let media_type = media_type.text().map(|kind| kind.trim().to_owned()).filter(|kind| !kind.is_empty());
+        // It only matters whether there is a URL.
+        let mut last_url = None;
+        urls.each_element(|url| last_url = Some(url));
+        let urls = last_url.map(|url| vec![url.text().unwrap_or_default()]);
+        Ok(Some(Descriptor { media_type, digest, size: 0, urls }))
     }
 
     fn descriptors(&self, path: &str, list: Option<&RawValue>) -> Result<Vec<Descriptor>, Reason> {
@@ -350,15 +349,6 @@ fn read<'a, T: Deserialize<'a>>(path: &str, value: &'a RawValue) -> Result<T, Re
 fn read_text(path: &str, value: Option<&RawValue>) -> Result<Option<String>, Reason> {
     let text: Option<String> = value.map(|value| read(path, value)).transpose()?;
     Ok(text.filter(|text| !text.is_empty()))
-}
-
-/// Parses annotations. Values that are not text are ignored: annotations are for people, and odd ones exist in
-/// practice.
-fn read_annotations(value: Option<&RawValue>) -> Vec<(String, String)> {
-    let annotations: BTreeMap<String, &RawValue> =
-        value.and_then(|value| serde_json::from_str(value.get()).ok()).unwrap_or_default();
-    let texts = annotations.into_iter().filter_map(|(key, value)| Some((key, serde_json::from_str(value.get()).ok()?)));
-    texts.collect()
 }
 
 #[derive(Deserialize)]

@@ -7,7 +7,9 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 use flotilla_raft::command::{INLINE_BODY_MAX, RestoreAction};
-use flotilla_raft::{Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Referrer, RepositoryName, Tag};
+use flotilla_raft::{
+    Answer, Body, Command, Condition, ManifestPut, ManifestRecord, Referrer, RepositoryName, Tag, level,
+};
 use flotilla_storage::{Algorithm, Digest};
 use uuid::Uuid;
 
@@ -311,7 +313,7 @@ fn tag_parameters(request: &HttpRequest) -> Result<Vec<Tag>, HttpError> {
     Ok(tags)
 }
 
-/// Checks the bytes against their reference and parses them.
+/// Checks the bytes against their reference, and reads what the log needs of them.
 async fn verify_and_parse(
     oci: &Oci,
     reference: &Reference,
@@ -324,6 +326,7 @@ async fn verify_and_parse(
         Reference::Digest(digest) => Some(*digest),
     };
     let size = bytes.len();
+    let abridges = Referrer::is_large(size as u64) && oci.consensus.level() >= level::LARGE_REFERRERS;
     let parse = move || {
         let algorithm = named.map_or(Algorithm::Sha256, |digest| digest.algorithm());
         let digest = Digest::of(algorithm, &bytes);
@@ -333,7 +336,10 @@ async fn verify_and_parse(
                 format!("the digest does not match: the body has {digest}"),
             ));
         }
-        let document = ManifestDocument::parse_from(source, content_type.as_deref(), &bytes).map_err(invalid)?;
+        let mut document = ManifestDocument::parse_from(source, content_type.as_deref(), &bytes).map_err(invalid)?;
+        if abridges {
+            document.annotations = document.annotations.abridged();
+        }
         Ok((digest, document))
     };
     if size <= PARSE_INLINE_MAX {

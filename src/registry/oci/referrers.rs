@@ -1,13 +1,13 @@
 //! The manifests that refer to another one (distribution specification, «Listing Referrers»).
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LINK};
 use actix_web::{HttpRequest, HttpResponse};
-use flotilla_raft::{Referrer, RepositoryName};
+use flotilla_raft::{Annotations, Referrer, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::Oci;
 use super::extract::encoded;
@@ -18,6 +18,7 @@ use crate::http::error::{HttpError, blocking_in_turn};
 use crate::http::request::{query, query_all};
 use crate::http::{checked, decimal};
 use crate::registry::view::Repository;
+use crate::values::json::RawJson;
 
 const OCI_FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters-applied");
 
@@ -29,6 +30,9 @@ const PAGE_BYTES: usize = 2 << 20;
 
 /// The memory for reading a page, in bytes: enough for a few copies of a manifest full of annotations.
 const PAGE_MEMORY: usize = 16 << 20;
+
+/// A page is full once the large manifests that are read for it have this many bytes.
+const MANIFESTS_BYTES: u64 = 32 << 20;
 
 /// The most rows that one request examines to find those that match its filter.
 const SCAN_MAX: usize = 10_000;
@@ -51,12 +55,37 @@ pub(crate) async fn list(
     // The turn is taken before the memory. Otherwise, the waiting requests of one client would hold all the memory.
     let turn = fairness::turn().await?;
     let memory = oci.documents.wait(PAGE_MEMORY).await?;
-    let page = blocking_in_turn(turn, move || {
-        // The lookup continues if the client disconnects, and holds its memory until it ends.
-        let _memory = memory;
-        Page::read(&reader, &subject, after, &wanted)
+    // Blocking work continues if the client disconnects, and holds both until it ends.
+    let reserved = Arc::new((turn, memory));
+    let held = reserved.clone();
+    let candidates = blocking_in_turn(None, move || {
+        let _held = held;
+        Candidates::read(&reader, &subject, after, &wanted)
     });
-    let mut page = page.await?;
+    let Candidates { referrers, next, .. } = candidates.await?;
+
+    let mut page = Page { next, ..Page::default() };
+    for (digest, candidate) in referrers {
+        let described = match candidate {
+            Candidate::Described(described) => described,
+            Candidate::Large(referrer) => {
+                let manifest = oci.read_file(&digest, referrer.size).await?;
+                let held = reserved.clone();
+                let described = blocking_in_turn(None, move || {
+                    let _held = held;
+                    let [annotations] = RawJson::parse(&manifest).fields(["annotations"]);
+                    Ok::<_, HttpError>(descriptor(
+                        &digest,
+                        Referrer { annotations: annotations.annotations(), ..referrer },
+                    ))
+                });
+                described.await?
+            }
+        };
+        if page.add(digest, &described).is_break() {
+            break;
+        }
+    }
 
     let mut response = HttpResponse::Ok();
     response.insert_header((CONTENT_TYPE, OCI_INDEX)).insert_header((FLOTILLA_REVISION, decimal(revision)));
@@ -72,15 +101,24 @@ pub(crate) async fn list(
     Ok(response.body(oci.lists.share().hold(page.index())?))
 }
 
-/// One page of an index as text, and the digest after which the next page begins.
+/// The referrers that may fit into a page, as far as the state tells.
 #[derive(Default)]
-struct Page {
-    descriptors: String,
-    count: usize,
+struct Candidates {
+    referrers: Vec<(Digest, Candidate)>,
+    described_bytes: usize,
+    manifests_bytes: u64,
+    /// The digest after which further referrers may follow.
     next: Option<Digest>,
 }
 
-impl Page {
+enum Candidate {
+    /// The descriptor as text.
+    Described(String),
+    /// The annotations have to be read from the manifest.
+    Large(Referrer),
+}
+
+impl Candidates {
     /// Reads the referrers of `subject` that come after `after` and have one of `types`, or any type if that is empty.
     ///
     /// An index under the referrers tag («Enabling the Referrers API») need not be read. A manifest in such an index is
@@ -91,40 +129,65 @@ impl Page {
         after: Option<Digest>,
         types: &[String],
     ) -> Result<Self, StorageError> {
-        let mut page = Self::default();
+        let mut found = Self::default();
         let mut last = after;
         let mut scanned = 0;
         repository.referrers(subject, after.as_ref(), |digest, referrer| {
             let is_wanted = is_wanted(types, referrer.artifact_type.as_deref());
-            let flow = if scanned == SCAN_MAX {
-                ControlFlow::Break(())
-            } else if is_wanted {
-                page.add(&descriptor(&digest, referrer))
-            } else {
-                ControlFlow::Continue(())
-            };
-            if flow.is_break() {
-                page.next = last;
-                return flow;
+            if scanned == SCAN_MAX || (is_wanted && found.is_full()) {
+                found.next = last;
+                return ControlFlow::Break(());
+            }
+            if is_wanted {
+                found.add(digest, referrer);
             }
             scanned += 1;
             last = Some(digest);
             ControlFlow::Continue(())
         })?;
-        Ok(page)
+        Ok(found)
     }
 
+    fn is_full(&self) -> bool {
+        self.referrers.len() == PAGE_MAX
+            || self.described_bytes >= PAGE_BYTES
+            || self.manifests_bytes >= MANIFESTS_BYTES
+    }
+
+    fn add(&mut self, digest: Digest, referrer: Referrer) {
+        let candidate = if Referrer::is_large(referrer.size) {
+            self.manifests_bytes += referrer.size;
+            Candidate::Large(Referrer { annotations: Annotations::default(), ..referrer })
+        } else {
+            let described = descriptor(&digest, referrer);
+            self.described_bytes += described.len();
+            Candidate::Described(described)
+        };
+        self.referrers.push((digest, candidate));
+    }
+}
+
+/// One page of an index as text.
+#[derive(Default)]
+struct Page {
+    descriptors: String,
+    last: Option<Digest>,
+    /// The digest after which the next page begins.
+    next: Option<Digest>,
+}
+
+impl Page {
     /// Adds a descriptor, or breaks if the page is full. The first descriptor is always added, whatever its size.
-    fn add(&mut self, descriptor: &str) -> ControlFlow<()> {
-        let is_full = self.count == PAGE_MAX || self.descriptors.len() + descriptor.len() > PAGE_BYTES;
-        if is_full && self.count > 0 {
-            return ControlFlow::Break(());
-        }
-        if self.count > 0 {
+    fn add(&mut self, digest: Digest, descriptor: &str) -> ControlFlow<()> {
+        if self.last.is_some() {
+            if self.descriptors.len() + descriptor.len() > PAGE_BYTES {
+                self.next = self.last;
+                return ControlFlow::Break(());
+            }
             self.descriptors.push(',');
         }
         self.descriptors.push_str(descriptor);
-        self.count += 1;
+        self.last = Some(digest);
         ControlFlow::Continue(())
     }
 
@@ -147,13 +210,16 @@ fn descriptor(digest: &Digest, referrer: Referrer) -> String {
         size: u64,
         #[serde(skip_serializing_if = "Option::is_none")]
         artifact_type: Option<String>,
-        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-        annotations: BTreeMap<String, String>,
+        #[serde(skip_serializing_if = "Annotations::is_empty", serialize_with = "as_object")]
+        annotations: Annotations,
     }
     let Referrer { media_type, size, artifact_type, annotations } = referrer;
-    let annotations = annotations.into_iter().collect();
     let descriptor = Descriptor { media_type, digest, size, artifact_type, annotations };
     serde_json::to_string(&descriptor).expect("texts and numbers become JSON")
+}
+
+fn as_object<S: Serializer>(annotations: &Annotations, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(annotations.iter())
 }
 
 /// The `Link` header for the page after `last`, with the same filters.
@@ -175,7 +241,7 @@ mod tests {
             media_type: "application/vnd.oci.image.manifest.v1+json".into(),
             size: 3,
             artifact_type: Some("application/sbom".into()),
-            annotations: vec![("k".into(), "v".repeat(annotation))],
+            annotations: Annotations::from_iter([("k", "v".repeat(annotation).as_str())]),
         }
     }
 
@@ -183,13 +249,15 @@ mod tests {
     fn a_page_is_bounded_in_number_and_bytes_and_never_empty() {
         let digest = Digest::of(Algorithm::Sha256, b"a");
         let mut few = Page::default();
-        assert!(few.add(&descriptor(&digest, referrer(3 << 20))).is_continue());
-        assert!(few.add(&descriptor(&digest, referrer(1))).is_break());
-        let mut many = Page::default();
-        assert_eq!(
-            (0..200).take_while(|_| many.add(&descriptor(&digest, referrer(1))).is_continue()).count(),
-            PAGE_MAX
-        );
+        assert!(few.add(digest, &descriptor(&digest, referrer(3 << 20))).is_continue());
+        assert!(few.add(digest, &descriptor(&digest, referrer(1))).is_break());
+        for (size, expected) in [(3, PAGE_MAX), (4 << 20, 8)] {
+            let mut many = Candidates::default();
+            while !many.is_full() {
+                many.add(digest, Referrer { size, ..referrer(1) });
+            }
+            assert_eq!(many.referrers.len(), expected);
+        }
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! One scan: passes an image to Trivy, dates the findings, and stores the result.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use bytesize::ByteSize;
+use flotilla_raft::Annotations;
 use flotilla_storage::{Algorithm, Digest, Hasher};
 
 use super::backlog::ScanLane;
@@ -95,7 +96,7 @@ impl ScanAttempt<'_> {
             digest: job.digest,
             size: body.len() as u64,
             platform: None,
-            annotations: BTreeMap::new(),
+            annotations: Annotations::default(),
         };
         registry.store(&repository, &subject, &summary, report.into()).await.context("cannot store the scan")?;
         Ok(JobResult::Stored(summary))

@@ -29,7 +29,7 @@ pub(super) struct AttachedFile {
     pub(super) manifest: Digest,
     /// The manifest that the file is attached to.
     pub(super) subject: Digest,
-    /// The layer with the file's content; `None` if the manifest has no layers.
+    /// The abridged layer with the file's content; `None` if the manifest has no layers.
     pub(super) layer: Option<Descriptor>,
     pub(super) label: Label,
     /// The latest time at which the file can have arrived here, in milliseconds since the Unix epoch.
@@ -157,8 +157,8 @@ pub(super) struct Label {
 }
 
 impl Label {
-    pub(super) fn new(media_type: &str, hint: Option<&String>) -> Self {
+    pub(super) fn new(media_type: &str, hint: Option<&str>) -> Self {
         let cut = |text: &str| String::from_iter(text.chars().take(LABEL_MAX));
-        Self { media_type: cut(media_type), hint: hint.map(|hint| cut(hint)) }
+        Self { media_type: cut(media_type), hint: hint.map(cut) }
     }
 }

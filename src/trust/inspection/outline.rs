@@ -10,6 +10,7 @@ use super::files::DOCUMENT_MEMORY;
 use super::{Examiner, Unread};
 use crate::registry::image::{Artifact, Descent, Descriptor, Manifest, Platform};
 use crate::trust::scans::Build;
+use crate::values::json;
 
 /// The largest configuration that is read, in bytes.
 const CONFIG_MAX: u64 = 1 << 20;
@@ -123,7 +124,7 @@ impl Examiner {
     fn read_outline(&self, repository: &RepositoryName, digest: &Digest) -> Result<(Outline, usize), OutlineError> {
         let Some(manifest) = self.manifest(repository, digest)? else { return Err(OutlineError::ManifestMissing) };
         let manifest = manifest.with_blobs_as_layers();
-        let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
+        let parse = |bytes: &[u8]| json::tree(bytes).unwrap_or_default();
         let config = match &manifest.config {
             Some(config) => self.with_blob(repository, &config.digest, CONFIG_MAX, DOCUMENT_MEMORY, parse),
             None => Ok(None),
@@ -235,7 +236,7 @@ impl Outline {
     fn of(manifest: &Manifest, config: &Value) -> Self {
         let label = |name: &str| {
             let name = format!("org.opencontainers.image.{name}");
-            manifest.annotations.get(&name).map(String::as_str).or(config["config"]["Labels"][&name].as_str())
+            manifest.annotations.get(&name).or(config["config"]["Labels"][&name].as_str())
         };
         // A chart has its description and its source in its configuration.
         let description = label("description").or(config["description"].as_str()).unwrap_or_default();

@@ -3,7 +3,7 @@
 use std::hash::BuildHasher as _;
 
 use bytes::Bytes;
-use flotilla_raft::RepositoryName;
+use flotilla_raft::{Annotations, RepositoryName};
 use flotilla_storage::{Digest, StorageError};
 
 use super::attached_file::{AttachedFile, Label};
@@ -63,7 +63,7 @@ impl Examiner {
             digest: report.digest,
             size: report.bytes,
             platform: None,
-            annotations: [(UNCOMPRESSED_BYTES.to_owned(), report.uncompressed_bytes.to_string())].into(),
+            annotations: Annotations::from_iter([(UNCOMPRESSED_BYTES, report.uncompressed_bytes.to_string().as_str())]),
         };
         let file = AttachedFile {
             report: Some(self.summary(&stored.repository, &layer)?),

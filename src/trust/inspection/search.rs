@@ -219,7 +219,7 @@ impl<'a> Search<'a> {
     fn list_referrers(&mut self) -> Result<Vec<(Digest, Label)>, Unread> {
         let images = self.images();
         let mut listed = images.referrers(&self.subject, |digest, referrer| {
-            let hint = hint(referrer.annotations.iter().map(|(name, value)| (name, value)));
+            let hint = hint(&referrer.annotations);
             (digest, Label::new(referrer.artifact_type.as_deref().unwrap_or_default(), hint))
         })?;
         if listed.len() >= ImageGraph::REFERRERS_MAX {
@@ -439,7 +439,7 @@ impl<'a> Search<'a> {
             repository,
             manifest,
             subject,
-            layer,
+            layer: layer.map(Descriptor::abridged),
             label,
             arrived_ms,
             statement,

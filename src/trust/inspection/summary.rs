@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use flotilla_storage::{Digest, StorageError};
-use serde_json::Value;
 
 use crate::registry::image::{Artifact, Manifest, Platform};
 use crate::registry::view::Repository;
+use crate::values::json::RawJson;
 
 /// What a list shows about an image.
 #[derive(Debug, Default)]
@@ -21,17 +21,19 @@ pub(crate) struct ImageSummary {
 impl ImageSummary {
     /// Reads a manifest and, for an index, the manifests below it. Does blocking I/O.
     pub(crate) fn of(repository: &Repository, digest: &Digest) -> Result<Self, StorageError> {
-        let document = json_body(repository, digest)?;
-        if document.is_null() {
+        // A manifest or a configuration that is too large to be stored in the state reads as empty.
+        let body = |digest: &Digest| repository.body_for_summary(digest).map(Option::unwrap_or_default);
+        let document = body(digest)?;
+        if !RawJson::parse(&document).exists() {
             return Ok(Self::default());
         }
-        let manifest = Manifest::of(&document).with_blobs_as_layers();
+        let manifest = Manifest::read(&document).with_blobs_as_layers();
         let mut sizes = BTreeMap::new();
         let mut platforms = Vec::new();
         for (part, record) in repository.images().manifests(*digest)? {
             let below = match record {
                 Some(_) if part == *digest => manifest.clone(),
-                Some(_) => Manifest::of(&json_body(repository, &part)?),
+                Some(_) => Manifest::read(&body(&part)?),
                 None => continue,
             };
             sizes.extend(below.blobs().map(|blob| (blob.digest, blob.size)));
@@ -40,18 +42,11 @@ impl ImageSummary {
         }
         let bytes = sizes.into_values().fold(0, u64::saturating_add);
         if let Some(config) = &manifest.config {
-            let platform = Platform::of(&json_body(repository, &config.digest)?);
+            let platform = Platform::read(RawJson::parse(&body(&config.digest)?));
             platforms.extend(platform_name(platform.as_ref()));
         }
         Ok(Self { platforms, bytes: Some(bytes), artifact: Artifact::of(&manifest) })
     }
-}
-
-/// Reads a manifest or a configuration as JSON; null if the repository does not hold it, or if it is too large to be
-/// stored in the state.
-fn json_body(repository: &Repository, digest: &Digest) -> Result<Value, StorageError> {
-    let Some(body) = repository.body_for_summary(digest)? else { return Ok(Value::Null) };
-    Ok(serde_json::from_slice(&body).unwrap_or_default())
 }
 
 /// The name of a platform; `None` for the platform `unknown`, under which attestations are listed.

@@ -123,7 +123,7 @@ impl ScanReader<'_> {
         }
         for repository in RepositoryName::of_scans() {
             let scans = ImageGraph::new(self.registry, &repository).referrers(subject, |manifest, referrer| {
-                let (_, label) = referrer.annotations.iter().find(|(name, _)| name == SCAN_LABEL)?;
+                let label = referrer.annotations.get(SCAN_LABEL)?;
                 Some(StoredScan { repository: repository.clone(), manifest, label: serde_json::from_str(label).ok()? })
             })?;
             found.extend(scans.into_iter().flatten().filter(|scan| self.keys.signers.contains_key(&scan.label.key)));

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine as _;
+use flotilla_raft::Annotations;
 use flotilla_storage::{Algorithm, Digest};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -95,14 +96,10 @@ pub(crate) fn is_signed_type(artifact_type: Option<&str>) -> Option<bool> {
     Some(SIGNED_TYPES.iter().any(|known| artifact_type.starts_with(known)) && !artifact_type.contains("artifact.sbom"))
 }
 
-/// Whether annotations say that a statement has another type.
-pub(super) fn hints_otherwise<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>, kind: &str) -> bool {
-    hint(annotations).is_some_and(|hint| !is_of_type(hint, kind))
-}
-
 /// The type of a statement according to annotations. Nobody has signed them.
-pub(crate) fn hint<'a>(annotations: impl IntoIterator<Item = (&'a String, &'a String)>) -> Option<&'a String> {
-    annotations.into_iter().find(|(name, _)| TYPE_HINTS.contains(&name.as_str())).map(|(_, hint)| hint)
+pub(crate) fn hint(annotations: &Annotations) -> Option<&str> {
+    let hint = TYPE_HINTS.iter().find_map(|name| annotations.get(name))?;
+    Some(&hint[..hint.floor_char_boundary(TYPE_MAX)])
 }
 
 impl Layer {
@@ -138,8 +135,9 @@ impl Layer {
         self.format != Format::Notation
     }
 
+    /// Whether its annotations say that its statement has another type.
     pub(super) fn hints_otherwise(&self, kind: &str) -> bool {
-        hints_otherwise(&self.descriptor.annotations, kind)
+        hint(&self.descriptor.annotations).is_some_and(|hint| !is_of_type(hint, kind))
     }
 
     /// A hash of everything that [`Layer::verify`] depends on.

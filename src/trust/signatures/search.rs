@@ -68,7 +68,7 @@ enum ReadPriority {
 
 impl ReferrerLabel {
     fn of(referrer: &Referrer) -> Self {
-        let kind = hint(referrer.annotations.iter().map(|(name, hint)| (name, hint))).cloned();
+        let kind = hint(&referrer.annotations).map(str::to_owned);
         Self { is_signature: is_signed_type(referrer.artifact_type.as_deref()), kind }
     }
 

@@ -4,7 +4,7 @@
 mod bad_days;
 mod mistakes;
 mod notices;
-mod retention;
+pub(crate) mod retention;
 mod scanner_keys;
 mod teams;
 

@@ -26,7 +26,7 @@ async fn has_rule(site: &Cluster, team: &str, count: u8) -> Result<()> {
 }
 
 /// Starts a stopped site with this release, and completes its upgrade.
-pub(super) async fn upgrade(site: &Cluster) -> Result<()> {
+pub(crate) async fn upgrade(site: &Cluster) -> Result<()> {
     site.node(0).set_program(&binary()?);
     site.node(0).restart()?;
     site.wait_ready(SOON).await?;

@@ -141,7 +141,7 @@ fn a_referrer_that_was_deleted_before_level_7_returns_with_the_entry_in_the_comm
     let Command::RollBackTag(mut rollback) = command("roll-back app v1 scan scan") else { unreachable!() };
     assert_eq!(memory.one(Command::RollBackTag(rollback.clone())).result, Err(Refusal::ReferrerNotKept));
 
-    let referrer = Referrer { media_type: "m".into(), size: 4, artifact_type: None, annotations: Vec::new() };
+    let referrer = Referrer { media_type: "m".into(), size: 4, artifact_type: None, annotations: Default::default() };
     rollback.referrers.push((digest("scan"), referrer.clone()));
     assert_eq!(memory.one(Command::RollBackTag(rollback)).result, Ok(Outcome::Done));
     let listed = keys::referrer(&"app".parse().unwrap(), &digest("image"), &digest("scan"));

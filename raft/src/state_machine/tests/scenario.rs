@@ -216,7 +216,7 @@ pub(super) fn command(line: &str) -> Command {
             either: Vec::new(),
             subject: words.get(7).map(|subject| digest(subject)),
             artifact_type: None,
-            annotations: Vec::new(),
+            annotations: Default::default(),
             condition: condition(words.get(6)),
             mentions: list(words.get(9)),
         })),

@@ -149,7 +149,7 @@ impl Import {
                         .iter()
                         .find(|entry| entry.attested().is_none())
                         .map(|entry| entry.digest),
-                    annotated: manifest.annotations.get(CREATED).and_then(|date| plausible_date(date)),
+                    annotated: manifest.annotations.get(CREATED).and_then(plausible_date),
                 };
                 clues.insert(listed.digest, found);
             }
