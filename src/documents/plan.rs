@@ -20,7 +20,7 @@ use super::screening::Screened;
 use super::source::SyncWarning;
 use super::team_review::{TeamReview, keep_teams};
 use super::teams::Teams;
-use super::{ChangeError, Document};
+use super::{ChangeError, Document, footprint};
 use crate::process::config::Config;
 
 /// Goes with the warnings about retention rules, which mostly suggest a wider pattern.
@@ -133,6 +133,8 @@ impl ChangePlanner<'_> {
             plan.changes.push(change);
         }
         if !terms.origin.is_backup() {
+            let footprints = in_force.footprints(registry)?;
+            footprint::check_change(&footprints, &plan.differing, deleted, self.merge.level, self.owned.is_some())?;
             let author = ChangeAuthor {
                 name: self.actor,
                 owned: self.owned,
