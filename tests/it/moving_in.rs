@@ -7,9 +7,10 @@ use anyhow::{Result, ensure};
 use chaos_tests::client::{Method, Way};
 use chaos_tests::cluster::Options;
 use chaos_tests::distribution::Distribution;
-use chaos_tests::fixture::add;
+use chaos_tests::fixture::{add, push_small};
 use chaos_tests::image::{Image, random_bytes, sha256};
 use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
 use crate::fixture::{SOON, command, flotilla, on_cluster_with, succeeds, tags_of, want};
@@ -134,6 +135,61 @@ fn a_migration_and_a_restore_send_each_layer_once_and_a_second_run_sends_none() 
             }
         }
         Ok(())
+    })
+}
+
+#[test]
+fn a_later_run_mounts_the_layers_that_other_repositories_have() -> Result<()> {
+    const SMALL_BYTES: usize = 500_000;
+    on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let base = random_bytes(&mut rand::rng(), SMALL_BYTES);
+        let large = random_bytes(&mut rand::rng(), 2 << 20);
+        origin.client().push("first", "v1", &Image::of_layers(vec![base.clone()]), Way::Put).await?;
+        let image = Image::of_layers(vec![base, large.clone()]);
+        let second = origin.client().push("second", "v1", &image, Way::Put).await?;
+        let token = add(cluster, &["robot", "add", "ci", "--group", "admins"]).await?;
+        let login = format!("ci:{token}");
+        let client = cluster.client().logged_in("ci", &token);
+        succeeds(cluster, &["import", &proxy.url, "--repository", "first", "--user", &login]).await?;
+        // An interrupted import leaves layers that no image names yet.
+        client.push_blob("interrupted", &large, Way::Put).await?;
+
+        let received = async || cluster.metric(cluster.node(0), "flotilla_http_received_bytes_total").await;
+        let before = received().await?;
+        succeeds(cluster, &["import", &proxy.url, "--user", &login]).await?;
+        let sent = received().await? - before;
+        ensure!(sent < SMALL_BYTES as f64, "the node has received {sent} bytes");
+        client.verify(&second).await?;
+
+        // Only administrators may mount a blob without saying where it is.
+        let token = add(cluster, &["robot", "add", "guest"]).await?;
+        client.apply("{kind: access, rules: [{who: ['robot:guest'], may: push, repositories: [guest]}]}").await?;
+        let mount = format!("/v2/guest/blobs/uploads/?mount={}&from=*", sha256(&large));
+        cluster.client().logged_in("guest", &token).post(&mount).await?.expect(&[202])?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_repository_gets_its_tags_while_a_later_one_waits_for_a_rate_limit() -> Result<()> {
+    on_registries(async |origin, proxy, cluster| {
+        let (_, early) = push_small(origin, "early", "v1").await?;
+        let (_, late) = push_small(origin, "late", "v1").await?;
+        let limited = || HttpResponse::TooManyRequests().insert_header(("retry-after", "1")).finish();
+        proxy.now(move |request| request.path().starts_with("/v2/late/blobs/").then(limited));
+        let client = cluster.client();
+        let lifted = async {
+            let has_tag = async || Ok(client.manifest("early", "v1").await?.expect(&[200])?);
+            let tagged = until_ok(SOON, "the first repository has its tag", has_tag).await;
+            proxy.now(|_| None);
+            tagged
+        };
+        let arguments = ["import", &proxy.url];
+        let (imported, tagged) = tokio::join!(succeeds(cluster, &arguments), lifted);
+        imported?;
+        tagged?;
+        client.verify(&early).await?;
+        Ok(client.verify(&late).await?)
     })
 }
 

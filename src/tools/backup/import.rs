@@ -11,18 +11,26 @@ mod present;
 mod provider;
 mod remote_images;
 mod repair;
+mod repositories;
 mod restore;
 mod source;
 mod tag_order;
 mod tags;
+mod window;
 
+use std::mem::take;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use flotilla_raft::rules::glob;
+use futures::{StreamExt as _, future, stream};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::catalog::Catalog;
-use super::layout::{EVERYTHING, MARK};
+use super::layout::{Descriptor, Destination, EVERYTHING, MARK};
 use super::lineage;
 use super::missing::Missing;
 use crate::api::restore::RestoreStatus;
@@ -34,11 +42,17 @@ use crate::terminal::{deletions, output};
 use opening::ImportPlan;
 use present::Present;
 use provider::Provider;
-use source::name_of;
+use source::{ImportSource, WantedImage, name_of};
 use tags::Changed;
 
 pub(crate) use options::Import;
 pub(crate) use restore::abandon_restore;
+
+/// How often the repositories that are finished get their tags.
+const TAGGING_EVERY: Duration = Duration::from_secs(5);
+
+/// Tagging lists the registry. In a large one, the pause is this many times as long as that took.
+const TAGGING_PAUSE_FACTOR: u32 = 10;
 
 impl Import {
     /// Imports, and prints the result. Conflicts and missing content make the exit status 1.
@@ -147,7 +161,8 @@ impl Import {
         let ImportPlan { source, images, documents, .. } = plan;
         let provider = &source.provider;
         // Before another registry is read, which may take long: without a login, this fails at once.
-        let (registry, indexes) = self.present(provider).await?;
+        let (mut registry, indexes) = self.present(provider).await?;
+        source.blobs.holders = take(&mut registry.holders);
         if let Provider::Registry(other) = provider {
             images.extend(self.list_other(other, &source.missing, &registry, indexes).await?);
             if let Some((first, _)) = images.first() {
@@ -180,16 +195,8 @@ impl Import {
         }
         self.apply_blocks_of(&source, &documents, &images).await?;
         let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
-        let mut images = self.copy_all(&source, registry, images, &progress).await;
-        if let Provider::Registry(other) = &source.provider {
-            let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;
-            images.extend(self.copy_all(&source, registry, displaced, &progress).await);
-        }
+        let changed = self.copy_and_tag(&source, registry, images, &progress).await?;
         drop(progress);
-        if let Provider::Registry(other) = &source.provider {
-            self.add_dates(other, registry, &mut images).await?;
-        }
-        let changed = self.change_tags(&source, registry, images, self.present_tags().await?).await?;
         self.tell_result(&source, registry, &changed);
         if !self.dry_run && (changed.count > 0 || !registry.imported.lock().is_empty()) {
             name_deletions(&self.node).await;
@@ -200,6 +207,59 @@ impl Import {
             say("The archive also contains users, access rules, policies and settings. Apply them with --everything.");
         }
         Ok(changed)
+    }
+
+    /// Copies images. Meanwhile, each repository that is finished gets its tags, so that clients can use it.
+    async fn copy_and_tag(
+        &self,
+        source: &ImportSource,
+        registry: &Present,
+        images: Vec<WantedImage>,
+        progress: &ProgressBar,
+    ) -> anyhow::Result<Changed> {
+        let finished = Mutex::new(Vec::new());
+        let end = CancellationToken::new();
+        let copying = async {
+            let repositories = self.copy_all(source, registry, images, progress);
+            repositories.for_each(async |copied| finished.lock().extend(copied.images)).await;
+            end.cancel();
+            anyhow::Ok(())
+        };
+        let tagging = async {
+            let mut changed = Changed::default();
+            let mut pause = TAGGING_EVERY;
+            loop {
+                let is_last = timeout(pause, end.cancelled()).await.is_ok();
+                let began = Instant::now();
+                let images = take(&mut *finished.lock());
+                if !images.is_empty() {
+                    changed.add(self.tag_copied(source, registry, images, progress).await?);
+                }
+                if is_last {
+                    return anyhow::Ok(changed);
+                }
+                pause = TAGGING_EVERY.max(began.elapsed() * TAGGING_PAUSE_FACTOR);
+            }
+        };
+        let ((), changed) = future::try_join(copying, tagging).await?;
+        Ok(changed)
+    }
+
+    /// Changes the tags of some repositories. `images` are all that were copied into them.
+    async fn tag_copied(
+        &self,
+        source: &ImportSource,
+        registry: &Present,
+        mut images: Vec<(Destination, Descriptor)>,
+        progress: &ProgressBar,
+    ) -> anyhow::Result<Changed> {
+        if let Provider::Registry(other) = &source.provider {
+            let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;
+            let copied = self.copy_all(source, registry, displaced, progress);
+            images.extend(copied.flat_map(|copied| stream::iter(copied.images)).collect::<Vec<_>>().await);
+            self.add_dates(other, registry, &mut images).await?;
+        }
+        self.change_tags(source, registry, images, self.present_tags().await?).await
     }
 }
 

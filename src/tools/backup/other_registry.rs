@@ -1,6 +1,7 @@
 //! Another registry, whose images are imported while it runs.
 
 mod harbor;
+mod pace;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -29,6 +30,7 @@ use crate::documents::upstreams::Upstream;
 use crate::registry::image::is_index;
 use crate::registry::oci::extract::Reference;
 use crate::values::credentials::DockerConfig;
+use pace::Pace;
 
 /// How many repositories are listed at a time.
 const LOOKUPS: usize = 16;
@@ -61,6 +63,7 @@ pub(super) struct OtherRegistry {
     /// When Harbor says that each tag was pushed, and with which image.
     pushes: Mutex<HashMap<(RepositoryName, Tag), (Digest, SystemTime)>>,
     missing: Missing,
+    pace: Pace,
     /// When it last had what was asked for.
     provided: Mutex<Instant>,
     /// Whether a connection to it has ever succeeded. Until then, the URL may be mistyped, and waiting would be in vain.
@@ -102,6 +105,7 @@ impl OtherRegistry {
             manifests: Mutex::default(),
             pushes: Mutex::default(),
             missing,
+            pace: Pace::new(),
             provided: Mutex::new(Instant::now()),
             was_reached: AtomicBool::new(false),
             referrers_limit: OnceLock::new(),
@@ -342,6 +346,7 @@ impl OtherRegistry {
 
     /// Repeats a request while the registry is busy or does not answer.
     async fn with_retries<T>(&self, mut request: impl AsyncFnMut() -> Result<T, RemoteError>) -> anyhow::Result<T> {
+        let _turn = self.pace.turn().await;
         let mut failing_since = None;
         api::with_retries(async || {
             self.missing.check_end().map_err(Failure::Final)?;
@@ -366,6 +371,9 @@ impl OtherRegistry {
             }
             if error.outlasts(RETRY_TIMEOUT) {
                 return Err(Failure::Final(anyhow!(error).context(GaveUp::AtOnce)));
+            }
+            if error.is_limit() {
+                self.pace.slow_down();
             }
             let growing = error.is_limit().then(|| since.elapsed().min(LIMITED_PAUSE));
             tokio::time::sleep(error.retry_after().or(growing).unwrap_or_default()).await;

@@ -1,85 +1,37 @@
-//! Pushes the images of an import, each manifest after its parts.
+//! Pushes an image of an import, each manifest after its parts.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use flotilla_storage::planted::Bug;
 use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, future, stream};
-use parking_lot::Mutex;
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, RequestBuilder, Response};
 
-use super::blobs::PushedBlob;
+use super::blobs::{BlobSize, PushedBlob, TRANSFERS};
 use super::options::Import;
 use super::present::Present;
 use super::provider::Provider;
-use super::source::{ImportSource, PUSHES, RestoredExport, TRANSFERS, Unavailable, WantedImage, name_of};
+use super::source::{ImportSource, RestoredExport, Unavailable, name_of};
+use super::window::PUSHES;
 use crate::cache::client::RemoteReferrer;
 use crate::client::api::{self, Failure, GaveUp};
 use crate::registry::image::{Descent, Manifest, is_index};
 use crate::registry::oci::manifest_document::ManifestDocument;
 use crate::registry::oci::restore::Restore;
-use crate::terminal::progress::ProgressBar;
 use crate::tools::backup::inventory::{ImageKey, Parts};
-use crate::tools::backup::layout::{Descriptor, Destination};
 use crate::tools::backup::other_registry::REFERRERS_MAX;
 
 impl Import {
-    /// Copies images, unless the registry has them. Returns those that are complete.
-    ///
-    /// A tag of another registry has no descriptor yet. It is only looked up when its turn comes, because a limit on
-    /// requests could otherwise be used up before anything is copied.
-    pub(super) async fn copy_all(
-        &self,
-        source: &ImportSource,
-        registry: &Present,
-        images: Vec<WantedImage>,
-        progress: &ProgressBar,
-    ) -> Vec<(Destination, Descriptor)> {
-        let outcomes = &Mutex::new(BTreeMap::new());
-        let copies = stream::iter(images).enumerate().map(|(number, (to, image))| async move {
-            let image = match (image, &source.provider, &to.tag) {
-                (None, Provider::Registry(other), Some(tag)) => other.image(&to.repository, tag).await?,
-                (image, ..) => image?,
-            };
-            let key = (to.repository.clone(), image.digest);
-            let is_first = !outcomes.lock().contains_key(&key);
-            if is_first {
-                outcomes.lock().insert(key.clone(), Ok(()));
-                source.media_types.lock().insert(image.digest, image.media_type.clone());
-                let name = name_of(&key, &Vec::from_iter(to.tag.as_ref().map(Tag::as_str)));
-                let copied = match source.missing.check_end() {
-                    Ok(()) => self.copy(source, registry, &to.repository, image.digest, &name).await,
-                    end => end,
-                };
-                outcomes.lock().insert(key, copied);
-            }
-            Some((number, (to, image)))
-        });
-        let copies = copies.buffer_unordered(PUSHES).inspect(|_| progress.add(1)).filter_map(future::ready);
-        let images: BTreeMap<_, _> = copies.collect().await;
-
-        let outcomes = outcomes.lock();
-        let mut failed = BTreeMap::<_, (_, Vec<&str>)>::new();
-        let key = |(to, image): &(Destination, Descriptor)| (to.repository.clone(), image.digest);
-        for image in images.values() {
-            if let Some(Err(error)) = outcomes.get(&key(image)) {
-                failed.entry(key(image)).or_insert((error, Vec::new())).1.extend(image.0.tag.as_ref().map(Tag::as_str));
-            }
-        }
-        failed.iter().for_each(|(key, (error, tags))| source.missing.note(name_of(key, tags), error));
-        images.into_values().filter(|image| outcomes.get(&key(image)).is_some_and(Result::is_ok)).collect()
-    }
-
     /// Copies an image, and what refers to it, such as signatures.
     ///
     /// # Errors
     /// With the context [`GaveUp`] if the reason also concerns all others.
-    async fn copy(
+    pub(super) async fn copy(
         &self,
         source: &ImportSource,
         registry: &Present,
@@ -157,7 +109,7 @@ impl Import {
                 }
                 bail!("neither {} nor the registry has the manifest {digest} of {repository}: import an earlier export first", source.provider);
             }
-            let turn = source.pushes.acquire().await;
+            let turn = source.window.manifests.acquire().await;
             source.missing.check_end()?;
             let manifest = source.provider.manifest(&repository, &digest).await?;
             let parts = Parts::parse(&digest, source.media_type(&digest).as_deref(), &manifest)?;
@@ -177,7 +129,11 @@ impl Import {
 
             let blobs = document.blobs.iter().chain(&document.either).chain(&document.mentions);
             let blobs = stream::iter(blobs.filter(|blob| !absent.contains(*blob)));
-            let blobs = blobs.map(|blob| self.push_blob(source, &repository, blob).map_ok(|pushed| (*blob, pushed)));
+            let sizes = BlobSize::all_in(&manifest);
+            let blobs = blobs.map(|blob| {
+                let size = sizes.get(blob).copied().unwrap_or(BlobSize::Large);
+                self.push_blob(source, &repository, blob, size).map_ok(|pushed| (*blob, pushed))
+            });
             let mut was_needed = !registry.suspect.contains(&key);
             for (blob, pushed) in blobs.buffer_unordered(TRANSFERS).try_collect::<Vec<_>>().await? {
                 was_needed |= pushed == PushedBlob::Uploaded;
@@ -230,6 +186,7 @@ impl Import {
         let is_here = registry.manifests.lock().contains(&key);
         if !is_here && source.provider.has(repository, &child).await? {
             self.push(source, registry, repository.clone(), child).await?;
+            source.window.note_completed();
         }
         Ok(if registry.lists(&key) { None } else { Some(child) })
     }

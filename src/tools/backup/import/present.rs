@@ -37,6 +37,8 @@ pub(super) struct Present {
     /// The manifests that came from an upstream.
     pub(super) fetched: Mutex<HashSet<ImageKey>>,
     pub(super) tags: HashMap<(RepositoryName, Tag), Digest>,
+    /// For each blob of its images, one repository that has it.
+    pub(super) holders: HashMap<Digest, RepositoryName>,
 }
 
 impl Present {
@@ -67,6 +69,7 @@ impl Import {
         list_images(&self.node, None, pattern, ListedContent::Images, async |page| {
             registry.tags.extend(page.tags.into_iter().map(|tag| ((tag.repository, tag.tag), tag.digest)));
             for ImageManifest { repository, digest, media_type, content, blobs, fetched, .. } in page.manifests {
+                registry.holders.extend(blobs.iter().map(|blob| (blob.digest, repository.clone())));
                 let key = (repository, digest);
                 if fetched == Some(true) {
                     registry.fetched.get_mut().insert(key.clone());

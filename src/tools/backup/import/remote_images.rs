@@ -11,7 +11,8 @@ use futures::{StreamExt, future, stream};
 
 use super::options::Import;
 use super::present::Present;
-use super::source::{PUSHES, WantedImage, name_of};
+use super::source::{WantedImage, name_of};
+use super::window::PUSHES;
 use crate::admission::workloads::RunningImages;
 use crate::terminal::output::complain;
 use crate::tools::backup::layout::{Descriptor, Destination};
@@ -38,11 +39,8 @@ impl Import {
         };
         pinned.extend(contents.untagged.into_iter().map(|key| (key, true)));
 
-        let mut tags = Vec::from_iter(contents.tags);
-        // So that each run gets further if the other registry limits its requests.
-        tags.sort_by_cached_key(|tag| registry.tags.contains_key(tag));
         let mut images = Vec::from_iter(
-            tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None)),
+            contents.tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None)),
         );
 
         images.extend(looked_up(other, missing, registry, pinned).await);

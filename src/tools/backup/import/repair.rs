@@ -8,10 +8,11 @@ use flotilla_storage::Digest;
 use futures::{StreamExt as _, stream};
 use reqwest::{Method, StatusCode};
 
-use super::blobs::PushedBlob;
+use super::blobs::{BlobSize, PushedBlob};
 use super::options::Import;
 use super::provider::Provider;
-use super::source::{ImportSource, PUSHES, Unavailable, name_of};
+use super::source::{ImportSource, Unavailable, name_of};
+use super::window::PUSHES;
 use crate::api::images::{ImageManifest, ListedContent};
 use crate::client::api::{self, Failure, GaveUp};
 use crate::registry::oci::restore::Restore;
@@ -94,7 +95,7 @@ impl Import {
         let pushed = match self.dry_run {
             true if source.provider.may_have(digest) => PushedBlob::Uploaded,
             true => PushedBlob::Nowhere,
-            false => self.push_blob(source, repository, digest).await?,
+            false => self.push_blob(source, repository, digest, BlobSize::Large).await?,
         };
         ensure!(pushed != PushedBlob::Nowhere, "{} does not have it either: push its image again", source.provider);
         Ok(pushed == PushedBlob::Uploaded)

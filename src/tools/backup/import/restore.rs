@@ -1,6 +1,7 @@
 //! Leads a cluster through the stages of a restore (docs/adr/0037).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -9,7 +10,7 @@ use flotilla_raft::command::{RestoreStart, RestoreStep};
 use flotilla_raft::restore::{OWN_BACKUP, RestoreStage};
 use flotilla_raft::rules::glob;
 use flotilla_storage::{Algorithm, Digest};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::deleted::warn;
@@ -17,8 +18,10 @@ use super::documents::ArchivedDocuments;
 use super::opening::ImportPlan;
 use super::options::Import;
 use super::present::Present;
-use super::source::{ImportSource, PUSHES, WantedImage};
+use super::repositories::CopiedRepository;
+use super::source::{ImportSource, WantedImage};
 use super::tags::Changed;
+use super::window::PUSHES;
 use crate::access::RESTORE_KEY_PREFIX;
 use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
 use crate::api::status::ClusterStatus;
@@ -361,31 +364,28 @@ impl Import {
         let mut present = self.present_tags().await?;
         let mut groups = BTreeMap::<usize, Vec<_>>::new();
         for (name, images) in repositories {
-            let tags = HashMap::from_iter(present.remove_entry(&name));
             // A policy may admit no image without its scan.
-            groups
-                .entry(if name.holds_scans() { 0 } else { 1 + urgency(&name) })
-                .or_default()
-                .push((name, images, tags));
+            groups.entry(if name.holds_scans() { 0 } else { 1 + urgency(&name) }).or_default().extend(images);
         }
 
         let progress = &ProgressBar::start("restored", Amount::Images(count));
         let mut all = Changed::default();
         for group in groups.into_values() {
-            let restores = stream::iter(group).map(|(name, images, tags)| async move {
-                let count = images.len();
-                let copied = self.copy_all(source, registry, images, progress).await;
-                let has_all = copied.len() == count && !registry.incomplete.lock().contains(&name);
-                let changed = self.change_tags(source, registry, copied, tags).await?;
-                if has_all && changed.conflicts.is_empty() {
-                    self.report(run, RestoreStep::Complete(vec![name])).await?;
+            let restores = self.copy_all(source, registry, group, progress).map(|copied| {
+                let CopiedRepository { name, images, has_all } = copied;
+                let tags = HashMap::from_iter(present.remove_entry(&name));
+                async move {
+                    let is_complete = has_all && !registry.incomplete.lock().contains(&name);
+                    let changed = self.change_tags(source, registry, images, tags).await?;
+                    if is_complete && changed.conflicts.is_empty() {
+                        self.report(run, RestoreStep::Complete(vec![name])).await?;
+                    }
+                    anyhow::Ok(changed)
                 }
-                anyhow::Ok(changed)
             });
-            let mut restores = restores.buffer_unordered(PUSHES);
+            let mut restores = pin!(restores.buffer_unordered(PUSHES));
             while let Some(changed) = restores.try_next().await? {
-                all.count += changed.count;
-                all.conflicts.extend(changed.conflicts);
+                all.add(changed);
             }
         }
         Ok(all)

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::AtomicBool;
 
 use flotilla_raft::restore::BackupId;
 use flotilla_raft::{CacheNotes, RepositoryName};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 
+use super::blobs::BlobSchedule;
 use super::provider::Provider;
+use super::window::Window;
 use crate::registry::oci::restore::Restore;
 use crate::tools::backup::holdings::elsewhere;
 use crate::tools::backup::inventory::{ImageKey, Inventory, Parts};
@@ -23,23 +24,6 @@ use crate::values::timestamp::now;
 
 /// For each tag and its image in some exports, the revisions of the first and the last one that has it.
 pub(super) type EarlierTags = HashMap<(String, Digest), RangeInclusive<u64>>;
-
-/// How many images are pushed at a time. With more, a source's limit on pulls could be used up before any is complete.
-pub(super) const PUSHES: usize = 8;
-
-/// How many blobs are pushed at a time.
-pub(super) const TRANSFERS: usize = 16;
-
-/// What an import has done about a blob.
-#[derive(Default)]
-pub(super) enum BlobState {
-    #[default]
-    Untried,
-    /// The repository that was last known to have it.
-    Held { by: RepositoryName, at: Instant },
-    /// The first attempt has failed. The others do not wait for each other, because each may take a minute to fail.
-    Failed,
-}
 
 /// A tag or manifest to import. A tag of another registry has no descriptor until it is looked up.
 pub(super) type WantedImage = (Destination, Option<Descriptor>);
@@ -62,11 +46,10 @@ pub(super) struct ImportSource {
     pub(super) is_repair: bool,
     /// The images of the exports up to this one, by name, once they are needed.
     pub(super) earlier: OnceCell<EarlierTags>,
-    /// Limits the pushes of all repositories together.
-    pub(super) pushes: Semaphore,
-    /// Limits the transfers of blobs in the same way.
-    pub(super) transfers: Semaphore,
-    pub(super) blobs: Mutex<HashMap<Digest, Arc<tokio::sync::Mutex<BlobState>>>>,
+    /// Whether a warning has said that the order of its tags is guessed.
+    pub(super) has_guessed_order: AtomicBool,
+    pub(super) window: Window,
+    pub(super) blobs: BlobSchedule,
 }
 
 /// An export that is restored.
@@ -110,6 +93,10 @@ impl RestoredExport {
 impl ImportSource {
     /// A source that is no export.
     pub(super) fn new(provider: Provider, missing: &Missing) -> Self {
+        let window = match provider {
+            Provider::Archive(..) => Window::wide(),
+            Provider::Registry(_) => Window::widening(),
+        };
         Self {
             provider,
             export: None,
@@ -120,9 +107,9 @@ impl ImportSource {
             is_restore: false,
             is_repair: false,
             earlier: OnceCell::new(),
-            pushes: Semaphore::new(PUSHES),
-            transfers: Semaphore::new(TRANSFERS),
-            blobs: Mutex::default(),
+            has_guessed_order: AtomicBool::new(false),
+            window,
+            blobs: BlobSchedule::new(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Changes the tags of an import.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::time::UNIX_EPOCH;
 
@@ -37,6 +38,13 @@ const TOGETHER: usize = 500;
 pub(super) struct Changed {
     pub(super) count: usize,
     pub(super) conflicts: Vec<String>,
+}
+
+impl Changed {
+    pub(super) fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.conflicts.extend(other.conflicts);
+    }
 }
 
 /// The tags of the registry here, by repository.
@@ -100,7 +108,7 @@ impl Import {
         let in_order: Vec<(RepositoryName, Vec<TagPut>)> = in_order
             .inspect(|(_, puts)| is_guessed |= puts.len() > 1 && puts.iter().any(|put| put.pushed.is_none()))
             .collect();
-        if is_guessed {
+        if is_guessed && !source.has_guessed_order.swap(true, Ordering::Relaxed) {
             complain(
                 "warning: the source does not say when its tags were pushed, so higher numbers count as newer. If you use \
                  keep_newest, check `flotilla retention plan`",
