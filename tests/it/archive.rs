@@ -311,6 +311,54 @@ fn an_incomplete_export_does_not_take_the_place_of_a_complete_one() -> Result<()
 }
 
 #[test]
+fn a_backup_reads_no_earlier_index_unless_its_summary_is_lost() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let folder = tempfile::tempdir()?;
+        let archive = folder.path().to_str().context("a path")?;
+        let files = |path: &str| -> Result<Vec<_>> {
+            Ok(std::fs::read_dir(folder.path().join(path))?.flatten().map(|file| file.path()).collect())
+        };
+        let age_blobs = || -> Result<()> {
+            for blob in files("blobs/sha256")? {
+                std::fs::File::open(blob)?.set_modified(std::time::UNIX_EPOCH)?;
+            }
+            Ok(())
+        };
+        let (first, _) = push_small(cluster, "app", "v1").await?;
+        export(cluster, &[archive]).await?;
+        cluster.client().delete(&format!("/v2/app/manifests/{}", first.digest)).await?.expect(&[202])?;
+        push_small(cluster, "app", "v2").await?;
+        export(cluster, &[archive]).await?;
+
+        // Earlier releases wrote no summaries.
+        std::fs::remove_dir_all(folder.path().join("summaries"))?;
+        age_blobs()?;
+        let said = export(cluster, &["--keep", "3", archive]).await?;
+        ensure!(said.contains("Deleted 0 exports and 0 blobs"), "{said}");
+        for summary in files("summaries/exports")?.iter().filter(|file| file.extension() == Some("contents".as_ref())) {
+            let damaged = std::fs::read_to_string(summary)?.replace(&first.digest, &sha256(b""));
+            std::fs::write(summary, damaged)?;
+        }
+        let (_, said) = flotilla(&["export", "prune", archive, "--keep", "3"]).await?;
+        ensure!(said.contains("Deleted 0 exports and 0 blobs"), "{said}");
+        let said = export(cluster, &["--keep", "3", archive]).await?;
+        ensure!(said.contains("Deleted 1 export and 3 blobs") && files("summaries/exports")?.len() == 6, "{said}");
+
+        // Only a command that reads an index can notice this damage.
+        for index in files("exports")?.into_iter().chain([folder.path().join("index.json")]) {
+            let before = index.metadata()?;
+            std::fs::write(&index, vec![0; before.len() as usize])?;
+            std::fs::File::open(&index)?.set_modified(before.modified()?)?;
+        }
+        let said = export(cluster, &["--keep", "4", archive]).await?;
+        ensure!(said.contains("Deleted 0 exports and 0 blobs"), "{said}");
+        let (done, said) = flotilla(&["export", "verify", archive]).await?;
+        ensure!(!done && said.contains("is damaged"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
 fn an_import_only_widens_blocks() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use flotilla_raft::{CacheNotes, Sighting, UpstreamVisibility};
+use flotilla_raft::{CacheNotes, RepositoryName, Sighting, UpstreamVisibility};
 use flotilla_storage::{Algorithm, Digest};
 use futures::{future, stream};
 use reqwest::{Method, RequestBuilder, StatusCode};
@@ -18,16 +18,15 @@ use crate::terminal::output::complain;
 
 const PATH: &str = "/api/v1/cache-notes";
 
-/// Writes the notes about the repositories of `images` as one blob; `None` if there are none. Only an export of
+/// Writes the notes about some repositories as one blob; `None` if there are none. Only an export of
 /// `everything` has the sightings.
 pub(super) async fn export(
     node: &Node,
     archive: &Archive,
-    images: &[Descriptor],
+    repositories: &BTreeSet<RepositoryName>,
     everything: bool,
 ) -> anyhow::Result<Option<Descriptor>> {
     let mut notes = fetch(node).await.context("cannot read the notes of the cache")?;
-    let repositories = BTreeSet::from_iter(images.iter().filter_map(Descriptor::repository));
     notes.visibilities.retain(|repository, _| repositories.contains(repository));
     if !everything {
         notes.sightings.clear();

@@ -23,6 +23,7 @@ use super::layout::{
 use super::lineage::{self, Branch};
 use super::prune::prune;
 use super::store::Archive;
+use super::summary::{self, Contents, Outline};
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::DocumentVersions;
 use crate::api::status::ClusterStatus;
@@ -34,7 +35,7 @@ use crate::second_site::saved::SiteRoles;
 use crate::terminal::input::success_if_complete;
 use crate::terminal::output::{complain, counted, say, say_json};
 use crate::values::timestamp::{now, rfc3339};
-use images::{ALL, Contents, Listing, ManifestTarget};
+use images::{ALL, Listing, ManifestTarget, is_stored};
 
 /// How often an export starts again because images were deleted in the meantime.
 const ATTEMPTS: usize = 5;
@@ -79,11 +80,12 @@ impl Export {
         }
         let archive = Archive::create(&self.archive)?;
         let cluster = self.cluster().await?;
+        summary::load_heads(&archive, true).await?;
         let catalog = Catalog::of(&archive).await?;
         check_catalog(&archive, &catalog)?;
         let branch = Branch::of(&self.node, &cluster, &archive, &catalog).await?;
         let previous = self.previous(&archive, &catalog, &branch).await?;
-        archive.put("oci-layout", &serde_json::json!({ "imageLayoutVersion": "1.0.0" })).await?;
+        archive.put_bytes("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#.into()).await?;
         let earlier = match self.since {
             Some(since) => Some(Listing::read(&self.node, &self.repository, Some(since), None).await?),
             None => None,
@@ -111,7 +113,7 @@ impl Export {
     /// Reads the export before this one, and checks that this one may follow it.
     async fn previous(&self, archive: &Archive, catalog: &Catalog, branch: &Branch) -> anyhow::Result<Previous> {
         let Some(export) = &branch.previous else { return Ok(Previous::default()) };
-        let index = archive.index(&export.path).await?;
+        let index = archive.index_head(&export.path).await?;
         let is_same_branch = index.branch().is_none_or(|name| name == branch.name);
         let revision = if is_same_branch { export.id.revision } else { 0 };
         // An import uses the newest export, which must not lack what earlier ones have.
@@ -123,11 +125,12 @@ impl Export {
         if let Some(part) = part {
             bail!("{archive} has exports with --repository '{part}': use the same, or choose another directory");
         }
+        let Outline { repositories, has_documents } = summary::outline(archive, &export.path).await?;
         ensure!(
-            self.everything || index.manifests.iter().all(|entry| entry.media_type != DOCUMENTS),
+            self.everything || !has_documents,
             "{archive} has exports with --everything: use it again, or choose another directory"
         );
-        Ok(Previous { revision, repositories: index.manifests.iter().filter_map(Descriptor::repository).collect() })
+        Ok(Previous { revision, repositories })
     }
 
     /// Writes what the archive lacks of the current revision, except the images in `earlier`. `None` if images were deleted
@@ -138,9 +141,8 @@ impl Export {
         previous: &Previous,
         earlier: Option<&Listing>,
     ) -> anyhow::Result<Option<UnindexedExport>> {
-        let elsewhere: Contents = earlier.into_iter().flat_map(Listing::contents).collect();
-        // A file with another size is damaged, and written again.
-        let known = archive.contents().await?;
+        let elsewhere: HashSet<(Digest, u64)> = earlier.into_iter().flat_map(Listing::contents).collect();
+        let known = archive.blobs().await?;
         let target = ManifestTarget { archive, known: &known, elsewhere: earlier };
         // Before the images, so that a restored site never claims a later lead than that of its content.
         let roles = match self.everything {
@@ -159,22 +161,23 @@ impl Export {
             warn_of_unseen(previous, &listing);
         }
         let mark = lineage::ask_for_backup(&self.node).await?.mark;
-        let is_needed = |blob: (Digest, u64)| !known.contains(&blob) && !elsewhere.contains(&blob);
+        let is_needed = |blob: (Digest, u64)| !is_stored(&known, blob) && !elsewhere.contains(&blob);
         let needed: Vec<_> = listing.blobs.iter().filter(|(digest, (_, size))| is_needed((**digest, *size))).collect();
+        drop(known);
         let needed_bytes = needed.iter().map(|(_, (_, size))| size).sum();
         let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes).await? else { return Ok(None) };
-        let notes = super::cache_notes::export(&self.node, archive, &listing.manifests, self.everything).await?;
-        listing.manifests.extend(notes);
+        let notes = super::cache_notes::export(&self.node, archive, &listing.repositories(), self.everything).await?;
+        listing.others.extend(notes);
         if self.everything {
             let entry = self.put_all_documents(archive, listing.revision, &roles).await?;
-            listing.manifests.extend(entry);
+            listing.others.extend(entry);
         }
         let blocks = listing.blocks.iter().cloned().collect();
-        listing.manifests.extend(self.put_with_tags(archive, BLOCKS, blocks).await?);
+        listing.others.extend(self.put_with_tags(archive, BLOCKS, blocks).await?);
         // Another command may have deleted blobs that this one relied on.
-        let present = archive.contents().await?;
+        let present = archive.blobs().await?;
         let is_gone =
-            |one: (Digest, u64)| !present.contains(&one) && !elsewhere.contains(&one) && !lost_blobs.contains(&one.0);
+            |one: (Digest, u64)| !is_stored(&present, one) && !elsewhere.contains(&one) && !lost_blobs.contains(&one.0);
         ensure!(!listing.contents().any(is_gone), "blobs were deleted from {archive} during the export: run it again");
         let size_bytes = needed_bytes - lost_blobs.iter().map(|blob| listing.blobs[blob].1).sum::<u64>();
         Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes, mark, is_stale }))
@@ -252,9 +255,9 @@ impl Export {
             previous.revision,
             listing.revision
         );
-        ensure!(!listing.manifests.is_empty() || self.repository == ALL, "no image matches {}", self.repository);
+        ensure!(!listing.is_empty() || self.repository == ALL, "no image matches {}", self.repository);
         ensure!(
-            !listing.manifests.is_empty() || previous.repositories.is_empty(),
+            !listing.is_empty() || previous.repositories.is_empty(),
             "there are no images, but {archive} has some: check --url, or choose another directory"
         );
         Ok(())
@@ -320,10 +323,10 @@ impl Export {
     }
 }
 
-/// Writes the index of an export. `lost` is the number of blobs and manifests that could not be read.
+/// Writes the index of an export, and its summary. `lost` is the number of blobs and manifests that could not be read.
 async fn put_index(
     archive: &Archive,
-    listing: Listing,
+    mut listing: Listing,
     part: &str,
     mut annotations: BTreeMap<String, String>,
     lost: usize,
@@ -331,7 +334,7 @@ async fn put_index(
     let time = rfc3339(now().as_millis() as u64);
     // Both may be written within a millisecond.
     let suffix = if part == ELSEWHERE { "-elsewhere" } else { "" };
-    let file = file_name(&time, suffix);
+    let mut files = vec![file_name(&time, suffix)];
     annotations.extend([
         (CREATED.into(), time),
         (REVISION.into(), listing.revision.to_string()),
@@ -342,35 +345,53 @@ async fn put_index(
         let names: Vec<_> = listing.lost.iter().map(|(repository, digest)| format!("{repository}@{digest}")).collect();
         annotations.insert(LOST_MANIFESTS.into(), names.join(","));
     }
-    let mut manifests = listing.manifests;
+    let head = Index { schema_version: 2, media_type: OCI_INDEX.into(), manifests: Vec::new(), annotations };
+    let contents = Contents {
+        outline: Outline {
+            repositories: listing.repositories(),
+            has_documents: listing.others.iter().any(|entry| entry.media_type == DOCUMENTS),
+        },
+        digests: listing.contents().map(|(digest, _)| digest).collect(),
+    };
+    let blobs = std::mem::take(&mut listing.blobs);
     if part == ELSEWHERE {
         // The manifests that name them are elsewhere, too.
-        manifests.extend(listing.blobs.into_iter().map(|(digest, (_, size))| Descriptor {
+        listing.others.extend(blobs.into_iter().map(|(digest, (_, size))| Descriptor {
             media_type: BLOB.into(),
             digest,
             size,
             annotations: BTreeMap::new(),
         }));
+    } else {
+        check_not_overtaken(archive, &head, listing.revision).await?;
+        files.push(INDEX.to_owned());
     }
-    let mut index = Index { schema_version: 2, media_type: OCI_INDEX.into(), manifests, annotations };
-    index.renew_checksum()?;
-    if part == ELSEWHERE {
-        return archive.put(&file, &index).await;
+    let mut versions = Vec::new();
+    for file in &files {
+        versions.push(archive.put_index(file, &head, listing.entries()).await?);
     }
-    // Another export may have finished in the meantime.
-    if let Ok(newest) = archive.index(INDEX).await
-        && newest.branch() == index.branch()
+    drop(listing);
+    for (file, version) in files.iter().zip(versions) {
+        if let Some(version) = version {
+            summary::save(archive, file, &version, &head, &contents).await;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if an export of a later revision has finished in the meantime.
+async fn check_not_overtaken(archive: &Archive, head: &Index, revision: u64) -> anyhow::Result<()> {
+    if let Ok(newest) = summary::current_head(archive, INDEX).await
+        && newest.branch() == head.branch()
     {
         let newest = newest.revision().unwrap_or(0);
         ensure!(
-            newest <= listing.revision,
-            "another export has written revision {newest} to {archive} in the meantime, so this one (revision {}) is not \
-             needed",
-            listing.revision
+            newest <= revision,
+            "another export has written revision {newest} to {archive} in the meantime, so this one (revision {revision}) is \
+             not needed"
         );
     }
-    archive.put(&file, &index).await?;
-    archive.put(INDEX, &index).await
+    Ok(())
 }
 
 /// Refuses an archive whose owner is not known.
@@ -387,8 +408,7 @@ fn check_catalog(archive: &Archive, catalog: &Catalog) -> anyhow::Result<()> {
 
 /// Names the repositories that a user with limited rights no longer sees, because nothing else would reveal a lost right.
 fn warn_of_unseen(previous: &Previous, listing: &Listing) {
-    let seen = BTreeSet::from_iter(listing.manifests.iter().filter_map(Descriptor::repository));
-    let unseen = &previous.repositories - &seen;
+    let unseen = &previous.repositories - &listing.repositories();
     if let Some(first) = unseen.first() {
         complain(format_args!(
             "warning: this export lacks {} of the repositories of the one before, such as {first}. Unless they were deleted, \

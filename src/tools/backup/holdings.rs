@@ -7,7 +7,7 @@ use flotilla_storage::Digest;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::inventory::{ImageKey, Inventory, Parts};
-use super::layout::{EXPORTS, Index, LOST};
+use super::layout::{EXPORTS, Index};
 use super::store::{Archive, DamagedIndex};
 
 /// How many manifests are read at a time.
@@ -28,31 +28,28 @@ pub(super) struct Shortfall {
     pub(super) missing: BTreeSet<Digest>,
     /// Images that lack blobs which the registry probably never had.
     pub(super) doubtful: BTreeSet<ImageKey>,
-    /// Whether the registry had lost something.
-    had_losses: bool,
-}
-
-impl Shortfall {
-    /// Whether all images of the export can be restored.
-    pub(super) fn is_complete(&self) -> bool {
-        self.missing.is_empty() && !self.had_losses
-    }
 }
 
 impl<'a> Holdings<'a> {
     /// `present` is what can be read from the archive.
-    pub(super) async fn of(archive: &'a Archive, present: HashSet<Digest>) -> anyhow::Result<Self> {
-        Ok(Self { archive, present, elsewhere: elsewhere(archive).await?, manifests: HashMap::new() })
+    pub(super) fn of(archive: &'a Archive, present: HashSet<Digest>) -> Self {
+        Self { archive, present, elsewhere: HashSet::new(), manifests: HashMap::new() }
     }
 
-    /// Everything that an export names.
-    pub(super) async fn used_by(&mut self, index: &Index) -> anyhow::Result<HashSet<Digest>> {
+    /// Does not count as missing what exports with `--after` have left out.
+    pub(super) async fn with_elsewhere(self) -> anyhow::Result<Self> {
+        Ok(Self { elsewhere: elsewhere(self.archive).await?, ..self })
+    }
+
+    /// Everything that an export names, as far as the archive has it.
+    pub(super) async fn held_for(&mut self, index: &Index) -> anyhow::Result<HashSet<Digest>> {
         self.read(index).await?;
-        let mut used: HashSet<Digest> = index.manifests.iter().map(|entry| entry.digest).collect();
+        let mut named: HashSet<Digest> = index.manifests.iter().map(|entry| entry.digest).collect();
         for parts in index.manifests.iter().filter_map(|entry| self.manifests.get(&entry.digest)) {
-            used.extend(parts.required().chain(parts.document.mentions.iter().copied()));
+            named.extend(parts.required().chain(parts.document.mentions.iter().copied()));
         }
-        Ok(used)
+        named.retain(|digest| self.present.contains(digest));
+        Ok(named)
     }
 
     /// What an export needs that the archive lacks.
@@ -60,8 +57,7 @@ impl<'a> Holdings<'a> {
         self.read(index).await?;
         let inventory = Inventory::of(self.archive, index).await;
         let has = |digest: &Digest| self.present.contains(digest) || self.elsewhere.contains(digest);
-        let had_losses = index.annotations.get(LOST).is_some_and(|count| count != "0");
-        let mut found = Shortfall { had_losses, ..Shortfall::default() };
+        let mut found = Shortfall::default();
         let lost = index.lost_manifests().map(|(_, digest)| digest);
         found
             .missing

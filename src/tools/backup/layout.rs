@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::{RepositoryName, Tag};
-use flotilla_storage::{Algorithm, Digest};
+use flotilla_storage::{Algorithm, Digest, Hasher};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::values::timestamp;
@@ -114,6 +114,16 @@ pub(super) struct Index {
 }
 
 impl Index {
+    /// A copy without the entries.
+    pub(super) fn head(&self) -> Self {
+        Self {
+            schema_version: self.schema_version,
+            media_type: self.media_type.clone(),
+            manifests: Vec::new(),
+            annotations: self.annotations.clone(),
+        }
+    }
+
     /// The revision of the export; `None` if another tool wrote the index.
     pub(super) fn revision(&self) -> Option<u64> {
         self.annotations.get(REVISION)?.parse().ok()
@@ -138,6 +148,11 @@ impl Index {
         Ok(was_right)
     }
 
+    /// Whether the registry had lost something.
+    pub(super) fn had_losses(&self) -> bool {
+        self.annotations.get(LOST).is_some_and(|count| count != "0")
+    }
+
     /// Whether it only lists the images that a site has already.
     pub(super) fn is_elsewhere(&self) -> bool {
         self.annotations.get(PART).is_some_and(|part| part == ELSEWHERE)
@@ -150,6 +165,53 @@ impl Index {
             let (repository, digest) = name.split_once('@')?;
             Some((repository.parse().ok()?, digest.parse().ok()?))
         })
+    }
+}
+
+/// Serializes an [`Index`] entry by entry, because all entries of a large registry would take a lot of memory.
+pub(super) struct IndexWriter {
+    /// The text that has not been taken yet.
+    text: Vec<u8>,
+    /// Has the text that has been taken.
+    hasher: Hasher,
+    is_empty: bool,
+}
+
+impl IndexWriter {
+    pub(super) fn new(head: &Index) -> serde_json::Result<Self> {
+        let media_type = serde_json::to_string(&head.media_type)?;
+        let text = format!(r#"{{"schemaVersion":{},"mediaType":{media_type},"manifests":["#, head.schema_version);
+        Ok(Self { text: text.into_bytes(), hasher: Hasher::new(Algorithm::Sha256), is_empty: true })
+    }
+
+    pub(super) fn add(&mut self, entry: &Descriptor) -> serde_json::Result<()> {
+        if !self.is_empty {
+            self.text.push(b',');
+        }
+        self.is_empty = false;
+        serde_json::to_writer(&mut self.text, entry)
+    }
+
+    /// Takes the next part of the text, once that many bytes are there.
+    pub(super) fn take(&mut self, bytes: usize) -> Option<Vec<u8>> {
+        if self.text.len() < bytes {
+            return None;
+        }
+        let rest = self.text.split_off(bytes);
+        self.hasher.update(&self.text);
+        Some(std::mem::replace(&mut self.text, rest))
+    }
+
+    /// The rest of the text, with the annotations and the checksum.
+    pub(super) fn finish(mut self, mut annotations: BTreeMap<String, String>) -> serde_json::Result<Vec<u8>> {
+        self.text.extend_from_slice(br#"],"annotations":"#);
+        self.hasher.update(&self.text);
+        self.hasher.update(&serde_json::to_vec(&annotations)?);
+        self.hasher.update(b"}");
+        annotations.insert(CHECKSUM.to_owned(), self.hasher.finish().to_string());
+        serde_json::to_writer(&mut self.text, &annotations)?;
+        self.text.push(b'}');
+        Ok(self.text)
     }
 }
 
@@ -211,5 +273,31 @@ impl Destination {
         }
         let (repository, tag) = text.rsplit_once(':')?;
         Some(Self { repository: repository.parse().ok()?, tag: Some(tag.parse().ok()?) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_that_is_written_in_parts_has_the_checksum_of_the_whole() {
+        let annotations = BTreeMap::from([(REVISION.to_owned(), "7".to_owned())]);
+        let digest = Digest::of(Algorithm::Sha256, b"");
+        let entry = Descriptor { media_type: BLOB.into(), digest, size: 0, annotations: annotations.clone() };
+        for count in [0, 1, 5] {
+            let manifests = vec![entry.clone(); count];
+            let annotations = annotations.clone();
+            let mut index = Index { schema_version: 2, media_type: OCI_INDEX.into(), manifests, annotations };
+            let mut writer = IndexWriter::new(&index).unwrap();
+            let mut text = Vec::new();
+            for entry in &index.manifests {
+                writer.add(entry).unwrap();
+                text.extend(writer.take(300).unwrap_or_default());
+            }
+            text.extend(writer.finish(index.annotations.clone()).unwrap());
+            index.renew_checksum().unwrap();
+            assert_eq!(text, serde_json::to_vec(&index).unwrap());
+        }
     }
 }

@@ -19,6 +19,7 @@ mod prune;
 mod revoked;
 mod roles;
 mod store;
+mod summary;
 mod verify;
 
 pub(crate) use export::Export;

@@ -1,16 +1,18 @@
 //! `flotilla export prune`: deletes old exports.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::ensure;
 use bytesize::ByteSize;
+use flotilla_storage::Digest;
 use object_store::ObjectMeta;
 
 use super::catalog::Catalog;
-use super::holdings::Holdings;
+use super::holdings::elsewhere;
 use super::layout::{ANCESTORS, EXPORTS, INDEX, PART, STALE};
-use super::store::Archive;
+use super::store::{Archive, blob_path};
+use super::summary::{self, Summaries};
 use crate::terminal::output::{counted, say};
 use crate::values::timestamp::now;
 
@@ -37,6 +39,7 @@ struct Newer {
 /// As [`prune`], for the archive in a place, which must have the branch.
 pub(crate) async fn prune_at(place: &str, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
     let archive = Archive::open(place)?;
+    summary::load_heads(&archive, !dry_run).await?;
     if branch.is_some() {
         Catalog::of(&archive).await?.choose(&archive, branch, None)?;
     }
@@ -67,23 +70,27 @@ async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
 pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
     let exports = newest_first(archive).await?;
     let present = archive.blobs().await?;
-    let mut holdings = Holdings::of(archive, present.keys().copied().collect()).await?;
-    let newest = archive.index(INDEX).await?;
+    let elsewhere = elsewhere(archive).await?;
+    let has = |digest: &Digest| present.contains_key(digest) || elsewhere.contains(digest);
+    let newest = summary::current_head(archive, INDEX).await?;
     let branch = branch.or(newest.branch());
     ensure!(keep > 0 || branch != newest.branch(), "this branch has the last export, so nothing was deleted");
     // Releases before 0.8 did not record their cluster. Only one that was never restored can be the same.
     let owns_unmarked = keep > 0 && newest.annotations.get(ANCESTORS).is_none_or(|ancestors| ancestors == "[]");
-    let mut used = holdings.used_by(&newest).await?;
+    let mut summaries = Summaries::new(archive);
+    let mut used: HashSet<Digest> = summaries.contents(INDEX).await?.digests.into_iter().collect();
     let mut parts = HashMap::<_, Newer>::new();
     let mut old = Vec::new();
     let mut spared = 0;
     let mut foreign = 0_usize;
     let mut is_next_kept = false;
     for export in exports {
-        let index = archive.index(export.location.as_ref()).await?;
+        let path = export.location.as_ref();
+        let index = archive.index_head(path).await?;
+        let needed = summaries.contents(path).await?.digests;
         if index.branch().map_or(!owns_unmarked, |other| Some(other) != branch) {
             foreign += 1;
-            used.extend(holdings.used_by(&index).await?);
+            used.extend(needed);
             continue;
         }
         // An export of some repositories does not take the place of one of all.
@@ -95,7 +102,7 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
             is_recent || is_next_kept
         } else if index.annotations.contains_key(STALE) {
             is_recent
-        } else if newer.complete < keep && holdings.shortfall(&index).await?.is_complete() {
+        } else if newer.complete < keep && !index.had_losses() && needed.iter().all(has) {
             newer.complete += 1;
             spared += u32::from(!is_recent);
             true
@@ -104,29 +111,33 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
         };
         is_next_kept = is_kept && !index.is_elsewhere();
         if is_kept {
-            used.extend(holdings.used_by(&index).await?);
+            used.extend(needed);
         } else {
             old.push(export);
         }
     }
 
     let mut unused = Vec::new();
-    for (digest, object) in present {
-        let age_ms = now().as_millis() as i64 - object.last_modified.timestamp_millis();
+    for (digest, blob) in present {
+        let age_ms = now().as_millis() as i64 - blob.written_ms;
         if !used.contains(&digest) && age_ms > BLOB_AGE_MS {
-            unused.push(object);
+            unused.push((digest, blob));
         }
     }
     if !dry_run {
         // The exports first, so that none is left without its blobs.
-        for object in old.iter().chain(&unused) {
-            archive.delete(&object.location).await?;
+        for export in &old {
+            archive.delete(&export.location).await?;
         }
+        for (digest, _) in &unused {
+            archive.delete(&blob_path(digest)).await?;
+        }
+        summary::delete_unused(archive).await?;
         archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
     }
 
     let blobs = unused.len() as u64;
-    let bytes: u64 = unused.iter().map(|object| object.size).sum();
+    let bytes: u64 = unused.iter().map(|(_, blob)| blob.size).sum();
     let pruned = Pruned { exports: old.len(), blobs, freed_bytes: bytes, dry_run };
     let exports = counted(old.len(), "export");
     let blobs = counted(blobs, "blob");

@@ -2,7 +2,7 @@
 //! one index for each export.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::Path as FilePath;
@@ -14,7 +14,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use flotilla_storage::{Digest, Hasher};
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::buffered::BufWriter;
 use object_store::local::LocalFileSystem;
@@ -25,18 +25,20 @@ use object_store::{
     RetryConfig,
 };
 use parking_lot::Mutex;
-use serde::Serialize;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 use tokio_util::io::ReaderStream;
 
-use super::layout::{CHECKSUM, INDEX, Index};
+use super::layout::{CHECKSUM, Descriptor, INDEX, Index, IndexWriter};
 use crate::client::api::Failure;
 use crate::process::outgoing;
 use crate::values::{escape, url};
 
 /// Blobs up to this size, in bytes, are written in one request, and larger ones in parts of at least this size.
 const PART_BYTES: u64 = 8 << 20;
+
+/// A larger index is written in parts of this many bytes, which is the least that S3 accepts.
+const INDEX_PART_BYTES: usize = 5 << 20;
 
 /// How many bytes of a file are read at a time.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -61,6 +63,23 @@ const DOCUMENT_MAX: u64 = 1 << 30;
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct DamagedIndex(String);
+
+/// A blob in an archive.
+pub(super) struct StoredBlob {
+    /// In bytes.
+    pub(super) size: u64,
+    /// When it was written, in milliseconds since the Unix epoch.
+    pub(super) written_ms: i64,
+}
+
+/// A text that changes whenever a file is written.
+pub(super) struct FileVersion(pub(super) String);
+
+impl FileVersion {
+    fn of(size_bytes: u64, e_tag: Option<String>) -> Option<Self> {
+        Some(Self(format!("{size_bytes} {}", e_tag?.trim_matches('"'))))
+    }
+}
 
 /// An archive.
 #[derive(Debug)]
@@ -166,18 +185,14 @@ impl Archive {
     }
 
     /// The blobs in the archive.
-    pub(super) async fn blobs(&self) -> anyhow::Result<HashMap<Digest, ObjectMeta>> {
-        let digest = |object: &ObjectMeta| {
+    pub(super) async fn blobs(&self) -> anyhow::Result<HashMap<Digest, StoredBlob>> {
+        let blob = |object: ObjectMeta| {
             let mut parts = object.location.parts().skip(1);
-            format!("{}:{}", parts.next()?.as_ref(), parts.next()?.as_ref()).parse().ok()
+            let digest: Digest = format!("{}:{}", parts.next()?.as_ref(), parts.next()?.as_ref()).parse().ok()?;
+            Some((digest, StoredBlob { size: object.size, written_ms: object.last_modified.timestamp_millis() }))
         };
-        let blobs = self.list("blobs").await?;
-        Ok(blobs.into_iter().filter_map(|object| Some((digest(&object)?, object))).collect())
-    }
-
-    /// All blobs and manifests with their sizes in bytes.
-    pub(super) async fn contents(&self) -> anyhow::Result<HashSet<(Digest, u64)>> {
-        Ok(self.blobs().await?.into_iter().map(|(digest, object)| (digest, object.size)).collect())
+        let blobs = self.store.list(Some(&Path::from("blobs"))).try_filter_map(|object| future::ok(blob(object)));
+        blobs.try_collect().await.map_err(plain).with_context(|| format!("cannot list {self}/blobs"))
     }
 
     fn writer(&self) -> &Arc<dyn ObjectStore> {
@@ -267,12 +282,18 @@ impl Archive {
         if let Some(head) = self.heads.lock().get(path) {
             return Ok(head.clone());
         }
-        let head = Index { manifests: Vec::new(), ..self.index(path).await? };
-        self.heads.lock().insert(path.to_owned(), head.clone());
+        let head = self.index(path).await?.head();
+        self.remember_head(path, head.clone());
         Ok(head)
     }
 
-    async fn read(&self, path: &Path) -> anyhow::Result<Bytes> {
+    /// Saves [`Self::index_head`] from reading a file.
+    pub(super) fn remember_head(&self, path: &str, head: Index) {
+        self.heads.lock().insert(path.to_owned(), head);
+    }
+
+    /// Reads a whole file.
+    pub(super) async fn read(&self, path: &Path) -> anyhow::Result<Bytes> {
         let unreadable = || format!("cannot read {self}/{path}");
         let reading = Reading::start(&self.store, path.clone()).await.map_err(plain).with_context(unreadable)?;
         ensure!(reading.size_bytes <= DOCUMENT_MAX, "{self}/{path} is too large");
@@ -284,11 +305,10 @@ impl Archive {
         Ok(bytes.freeze())
     }
 
-    /// Writes a JSON document.
-    pub(super) async fn put(&self, path: &str, document: &impl Serialize) -> anyhow::Result<()> {
-        self.heads.lock().remove(path);
+    /// Writes a small file. Returns its version, if the store says it.
+    pub(super) async fn put_bytes(&self, path: &str, bytes: PutPayload) -> anyhow::Result<Option<FileVersion>> {
         let location = Path::from(path);
-        let bytes = PutPayload::from(serde_json::to_vec(document)?);
+        let size = bytes.content_length() as u64;
         let mut put = self.writer().put(&location, bytes.clone()).await;
         // Buckets with Object Lock demand checksums, and other stores refuse them. What they answer differs.
         if let (Err(object_store::Error::Generic { .. }), Some(writer)) = (&put, &self.checksum_writer)
@@ -297,14 +317,65 @@ impl Archive {
             self.demands_checksums.store(true, Ordering::Relaxed);
             put = Ok(done);
         }
-        put.map(drop).map_err(plain).with_context(|| format!("cannot write {self}/{path}"))
+        let done = put.map_err(plain).with_context(|| format!("cannot write {self}/{path}"))?;
+        Ok(FileVersion::of(size, done.e_tag))
+    }
+
+    /// Writes an index with these entries. Returns the version of its file, if the store says it.
+    pub(super) async fn put_index(
+        &self,
+        path: &str,
+        head: &Index,
+        entries: impl Iterator<Item = Descriptor>,
+    ) -> anyhow::Result<Option<FileVersion>> {
+        let unwritable = |error| anyhow!("cannot write {self}/{path}: {error}");
+        let mut upload = None;
+        let written = async {
+            let mut text = IndexWriter::new(head)?;
+            let mut size = 0;
+            for entry in entries {
+                text.add(&entry)?;
+                while let Some(part) = text.take(INDEX_PART_BYTES) {
+                    let upload = match &mut upload {
+                        Some(upload) => upload,
+                        none => none.insert(self.writer().put_multipart(&path.into()).await.map_err(unwritable)?),
+                    };
+                    size += part.len();
+                    upload.put_part(part.into()).await.map_err(unwritable)?;
+                }
+            }
+            let rest = Bytes::from(text.finish(head.annotations.clone())?);
+            let Some(upload) = &mut upload else { return self.put_bytes(path, rest.into()).await };
+            size += rest.len();
+            for part in rest.chunks(INDEX_PART_BYTES) {
+                upload.put_part(rest.slice_ref(part).into()).await.map_err(unwritable)?;
+            }
+            Ok(FileVersion::of(size as u64, upload.complete().await.map_err(unwritable)?.e_tag))
+        };
+        let written = written.await;
+        match (&written, &mut upload) {
+            (Ok(_), _) => self.remember_head(path, head.clone()),
+            // Otherwise, the parts would stay in the bucket.
+            (Err(_), Some(upload)) => drop(upload.abort().await),
+            (Err(_), None) => {}
+        }
+        written
     }
 
     /// Whether there is an object at this path.
     pub(super) async fn has(&self, path: &str) -> anyhow::Result<bool> {
+        Ok(self.find(path).await?.is_some())
+    }
+
+    /// The version of an object; `None` if it does not exist, or if the store has no versions.
+    pub(super) async fn version(&self, path: &str) -> anyhow::Result<Option<FileVersion>> {
+        Ok(self.find(path).await?.and_then(|object| FileVersion::of(object.size, object.e_tag)))
+    }
+
+    async fn find(&self, path: &str) -> anyhow::Result<Option<ObjectMeta>> {
         match self.store.head(&Path::from(path)).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Ok(object) => Ok(Some(object)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => {
                 let is_bucket = self.name.starts_with("s3://");
                 let advice = match is_bucket && std::env::var_os("AWS_ACCESS_KEY_ID").is_none() {
@@ -447,7 +518,8 @@ fn part_bytes(blob_bytes: u64) -> usize {
     blob_bytes.div_ceil(PARTS_MAX).max(PART_BYTES) as usize
 }
 
-fn blob_path(digest: &Digest) -> Path {
+/// Where a blob is stored.
+pub(super) fn blob_path(digest: &Digest) -> Path {
     Path::from(format!("blobs/{}/{}", digest.algorithm().name(), digest.hex()))
 }
 

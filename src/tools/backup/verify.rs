@@ -11,7 +11,7 @@ use serde_json::json;
 use super::catalog::{Catalog, choices};
 use super::holdings::Holdings;
 use super::layout::INDEX;
-use super::store::Archive;
+use super::store::{Archive, blob_path};
 use crate::terminal::output::{complain, counted, say, say_json};
 use crate::terminal::progress::{Amount, ProgressBar};
 
@@ -37,7 +37,7 @@ pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> 
             Ok(true) => continue,
             Ok(false) => {
                 damaged.insert(digest);
-                let path = &blobs[&digest].location;
+                let path = blob_path(&digest);
                 complain(format_args!("{archive}/{path} is damaged: move it out of the archive, and export again"));
             }
             // A bad sector must not hide what else is damaged.
@@ -59,7 +59,7 @@ pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> 
     if catalog.is_foreign {
         paths.push(INDEX);
     }
-    let mut holdings = Holdings::of(archive, blobs.into_keys().collect()).await?;
+    let mut holdings = Holdings::of(archive, blobs.into_keys().collect()).with_elsewhere().await?;
     let mut missing = BTreeSet::new();
     let mut doubtful = BTreeSet::new();
     for path in paths {
