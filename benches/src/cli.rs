@@ -26,6 +26,8 @@ pub(crate) enum Command {
     /// Measure what lists, referrers, garbage collection and watchers cost as Flotilla grows.
     #[command(subcommand)]
     Scale(crate::scale::Growth),
+    /// Time imports, restores, backups and the export of the audit log, beside other tools.
+    Jobs(crate::jobs::JobsArgs),
     /// List the workloads.
     List,
 }

@@ -5,6 +5,7 @@
 
 mod cli;
 mod content;
+mod jobs;
 mod limits;
 mod measure;
 mod process;
@@ -36,6 +37,9 @@ fn main() -> ExitCode {
             .map_err(anyhow::Error::from)
             .and_then(|runtime| runtime.block_on(scale::run(growth)))
             .map(|()| ExitCode::SUCCESS),
+        Command::Jobs(args) => tokio::runtime::Runtime::new()
+            .map_err(anyhow::Error::from)
+            .and_then(|runtime| runtime.block_on(jobs::run(args))),
         Command::List => {
             list();
             Ok(ExitCode::SUCCESS)
