@@ -89,7 +89,7 @@ pub(super) async fn nightly(tags: usize) -> Result<Vec<Row>> {
     }
     let mut links = Links::default();
     let command = site.command(&links.open(site.url()).await?, &backup)?;
-    let timing = time_one(command, site.folder(), &[&site], &links).await?;
+    let timing = time_one(command, site.folder(), &[site.pid()?], &links).await?;
     let read_mib = timing.read_bytes as f64 / MIB;
     let index_mib = fs::metadata(site.folder().join(ARCHIVE).join("index.json"))?.len() as f64 / MIB;
     let note = format!("read {read_mib:.1} MiB; each of the {NIGHTS} earlier indexes has {index_mib:.1} MiB");
@@ -112,7 +112,7 @@ pub(super) async fn audit(records: usize) -> Result<Vec<Row>> {
 
     let mut links = Links::default();
     let command = site.command(&links.open(site.url()).await?, &["audit", "--csv"])?;
-    let timing = time_one(command, site.folder(), &[&site], &links).await?;
+    let timing = time_one(command, site.folder(), &[site.pid()?], &links).await?;
     let lines = fs::read_to_string(site.folder().join(OUTPUT))?.lines().count();
     ensure!(lines > records, "the CSV has only {lines} lines for {records} pulls");
     Ok(vec![Row { tool: "flotilla", timing, note: String::new() }])

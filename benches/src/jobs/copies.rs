@@ -59,7 +59,7 @@ pub(super) async fn restore(shape: &Shape) -> Result<Vec<Row>> {
     let mut target = Site::start().await?;
     let mut links = Links::default();
     let command = target.command(&links.open(target.url()).await?, &["import", "--restore", &archive])?;
-    let timing = time_one(command, target.folder(), &[&target], &links).await?;
+    let timing = time_one(command, target.folder(), &[target.pid()?], &links).await?;
     // The backup has replaced the robot.
     target.token.clone_from(&source.token);
     shape.check(&target.client()).await?;
@@ -97,7 +97,7 @@ impl Tool {
             Self::Regsync => vec![regsync(shape, &from, &to, home)?],
             Self::Skopeo => skopeo(shape, &from, &to)?,
         };
-        let timing = time(commands, home, &[source, &target], &links, limit).await?;
+        let timing = time(commands, home, &[source.pid()?, target.pid()?], &links, limit).await?;
         if timing.was_stopped {
             return Ok(Row { tool: self.name(), timing, note: "stopped".to_owned() });
         }

@@ -10,7 +10,6 @@ use chaos_tests::process::{self, Process};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use super::link::{Links, Traffic};
-use super::site::Site;
 use crate::process::Meter;
 
 /// How long the commands of a job may take, unless there is another limit.
@@ -41,12 +40,11 @@ pub(super) struct Timing {
 pub(super) async fn time(
     commands: Vec<Command>,
     home: &Path,
-    sites: &[&Site],
+    server_pids: &[i32],
     links: &Links,
     limit: Duration,
 ) -> Result<Timing> {
-    let pids = sites.iter().map(|site| site.pid()).collect::<Result<Vec<_>>>()?;
-    let servers = Meter::start(&pids)?;
+    let servers = Meter::start(server_pids)?;
     let began = Instant::now();
     let mut timing = Timing::default();
     for command in commands {
@@ -62,8 +60,8 @@ pub(super) async fn time(
 }
 
 /// Runs a command that must succeed within [`TIME_MAX`].
-pub(super) async fn time_one(command: Command, home: &Path, sites: &[&Site], links: &Links) -> Result<Timing> {
-    let timing = time(vec![command], home, sites, links, TIME_MAX).await?;
+pub(super) async fn time_one(command: Command, home: &Path, server_pids: &[i32], links: &Links) -> Result<Timing> {
+    let timing = time(vec![command], home, server_pids, links, TIME_MAX).await?;
     ensure!(!timing.was_stopped, "a command has not ended within {TIME_MAX:?}");
     Ok(timing)
 }
