@@ -24,9 +24,10 @@ impl RemoteClient {
     /// # Errors
     /// That is not known, because it does not answer at the moment.
     pub(crate) async fn is_harbor(&self, upstream: &Upstream) -> Result<bool, RemoteError> {
-        for path in ["/api/v2.0/ping", "/api/v2.0/systeminfo"] {
-            let body = async { read(self.get_outside(upstream, path, None).await?, upstream, ANSWER_MAX).await };
-            let body = match body.await {
+        let get = async |path: &str| read(self.get_outside(upstream, path, None).await?, upstream, ANSWER_MAX).await;
+        let (ping, info) = futures::future::join(get("/api/v2.0/ping"), get("/api/v2.0/systeminfo")).await;
+        for body in [ping, info] {
+            let body = match body {
                 Err(error) if error.is_temporary() => return Err(error),
                 body => body.unwrap_or_default(),
             };

@@ -1,5 +1,6 @@
 //! `flotilla import`: pushes the images of an archive or of another registry.
 
+mod blob_schedule;
 mod blobs;
 mod copying;
 mod dates;
@@ -33,7 +34,7 @@ use super::catalog::Catalog;
 use super::layout::{Descriptor, Destination, EVERYTHING, MARK};
 use super::lineage;
 use super::missing::Missing;
-use crate::api::restore::RestoreStatus;
+use crate::api::restore::{ClusterLineage, RestoreStatus};
 use crate::api::retention::RetentionPlan;
 use crate::client::api::Node;
 use crate::terminal::output::{complain, counted, say, say_json};
@@ -117,8 +118,7 @@ impl Import {
         last: Option<RestoreStatus>,
     ) -> anyhow::Result<(usize, Changed)> {
         self.refuse_own_backup(&plan, last.as_ref()).await?;
-        let mut registry = self.compare(&mut plan).await?;
-        let lineage = lineage::ask(&self.node, plan.source.annotation(MARK)).await?;
+        let (mut registry, lineage) = self.compare(&mut plan).await?;
         let is_own_history = lineage.has_mark == Some(true);
         let continues = last.as_ref().is_some_and(|last| last.stage.is_running());
         match &last {
@@ -156,20 +156,28 @@ impl Import {
         Ok((registry.imported.into_inner().len(), changed))
     }
 
-    /// Lists what the registry has, and completes the plan with it.
-    async fn compare(&self, plan: &mut ImportPlan) -> anyhow::Result<Present> {
+    /// Asks what the registry has and where its history comes from, and completes the plan.
+    async fn compare(&self, plan: &mut ImportPlan) -> anyhow::Result<(Present, ClusterLineage)> {
         let ImportPlan { source, images, documents, .. } = plan;
         let provider = &source.provider;
-        // Before another registry is read, which may take long: without a login, this fails at once.
-        let (mut registry, indexes) = self.present(provider).await?;
-        source.blobs.holders = take(&mut registry.holders);
-        if let Provider::Registry(other) = provider {
-            images.extend(self.list_other(other, &source.missing, &registry, indexes).await?);
-            if let Some((first, _)) = images.first() {
-                let notes = other.cache_notes(&first.repository).await?;
+        let here = async {
+            let registry = self.present(provider).await?;
+            anyhow::Ok((registry, lineage::ask(&self.node, source.annotation(MARK)).await?))
+        };
+        let (mut registry, lineage) = match provider {
+            Provider::Archive(..) => here.await?,
+            Provider::Registry(other) => {
+                let here = async { Ok((here.await?, self.running().await)) };
+                // Listing another registry may take long. Without a login here, this still fails at once.
+                let (((registry, lineage), running), mut contents) =
+                    future::try_join(here, other.contents(&self.repository)).await?;
+                let notes = take(&mut contents.cache_notes);
+                images.extend(self.list_other(other, &source.missing, &registry, contents, running).await?);
                 source.cache_notes = super::cache_notes::for_import(notes, images, false);
+                (registry, lineage)
             }
-        }
+        };
+        source.blobs.holders = take(&mut registry.holders);
         if self.everything && !documents.has_all() && source.annotation(EVERYTHING).is_none() {
             complain(format_args!("{provider} has no users, access rules, policies or settings"));
         }
@@ -184,7 +192,7 @@ impl Import {
                 source.missing.note(name_of(key, &[]), &anyhow!("the registry had lost it when it was exported"));
             }
         }
-        Ok(registry)
+        Ok((registry, lineage))
     }
 
     /// Imports into a registry that goes on as usual. The documents come last, because they may end this login.
@@ -253,13 +261,14 @@ impl Import {
         mut images: Vec<(Destination, Descriptor)>,
         progress: &ProgressBar,
     ) -> anyhow::Result<Changed> {
-        if let Provider::Registry(other) = &source.provider {
-            let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;
-            let copied = self.copy_all(source, registry, displaced, progress);
-            images.extend(copied.flat_map(|copied| stream::iter(copied.images)).collect::<Vec<_>>().await);
-            self.add_dates(other, registry, &mut images).await?;
-        }
-        self.change_tags(source, registry, images, self.present_tags().await?).await
+        let Provider::Registry(other) = &source.provider else {
+            return self.change_tags(source, registry, images, self.present_tags().await?).await;
+        };
+        let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;
+        let copied = self.copy_all(source, registry, displaced, progress);
+        images.extend(copied.flat_map(|copied| stream::iter(copied.images)).collect::<Vec<_>>().await);
+        let present = self.add_dates(other, registry, &mut images).await?;
+        self.change_tags(source, registry, images, present).await
     }
 }
 

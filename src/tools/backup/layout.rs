@@ -290,7 +290,7 @@ mod tests {
             let annotations = annotations.clone();
             let mut index = Index { schema_version: 2, media_type: OCI_INDEX.into(), manifests, annotations };
             let mut writer = IndexWriter::new(&index).unwrap();
-            let mut text = Vec::new();
+            let mut text = Vec::<u8>::new();
             for entry in &index.manifests {
                 writer.add(entry).unwrap();
                 text.extend(writer.take(300).unwrap_or_default());

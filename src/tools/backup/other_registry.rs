@@ -16,7 +16,7 @@ use flotilla_raft::rules::glob;
 use flotilla_raft::{CacheNotes, RepositoryName, Tag};
 use flotilla_storage::Digest;
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future, stream};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
@@ -63,7 +63,11 @@ pub(super) struct OtherRegistry {
     /// When Harbor says that each tag was pushed, and with which image.
     pushes: Mutex<HashMap<(RepositoryName, Tag), (Digest, SystemTime)>>,
     missing: Missing,
-    pace: Pace,
+    /// Registries limit these kinds of requests separately. While manifests are refused, the images that have begun still get
+    /// their blobs.
+    manifest_pace: Pace,
+    blob_pace: Pace,
+    list_pace: Pace,
     /// When it last had what was asked for.
     provided: Mutex<Instant>,
     /// Whether a connection to it has ever succeeded. Until then, the URL may be mistyped, and waiting would be in vain.
@@ -80,6 +84,7 @@ pub(super) struct RemoteContents {
     /// The images without a tag. Only Harbor lists them.
     pub(super) untagged: BTreeSet<(RepositoryName, Digest)>,
     pub(super) is_harbor: bool,
+    pub(super) cache_notes: CacheNotes,
 }
 
 impl OtherRegistry {
@@ -105,7 +110,9 @@ impl OtherRegistry {
             manifests: Mutex::default(),
             pushes: Mutex::default(),
             missing,
-            pace: Pace::new(),
+            manifest_pace: Pace::new(),
+            blob_pace: Pace::new(),
+            list_pace: Pace::new(),
             provided: Mutex::new(Instant::now()),
             was_reached: AtomicBool::new(false),
             referrers_limit: OnceLock::new(),
@@ -113,7 +120,7 @@ impl OtherRegistry {
     }
 
     /// If it is a Flotilla, which of its cached repositories are private. The credentials are those for `repository`.
-    pub(super) async fn cache_notes(&self, repository: &RepositoryName) -> anyhow::Result<CacheNotes> {
+    async fn cache_notes(&self, repository: &RepositoryName) -> anyhow::Result<CacheNotes> {
         let page = async |path: &str| match self.client.get_json(&self.upstream, path, repository.as_str()).await {
             Err(error) if error.is_temporary() => Err(error.into()),
             page => Ok(page.ok()),
@@ -121,28 +128,40 @@ impl OtherRegistry {
         super::cache_notes::all_pages(page).await.context("cannot tell whether the source has private cached images")
     }
 
-    /// What the repositories that match a glob contain. `indexes` are known already, and are not read again.
+    /// Notes the content of a manifest, so that it is not read again.
+    pub(super) fn remember(&self, digest: Digest, manifest: Bytes) {
+        self.manifests.lock().insert(digest, manifest);
+    }
+
+    /// What the repositories that match a glob contain.
     ///
     /// # Errors
     /// The registry has no list of its repositories, or does not answer.
-    pub(super) async fn contents(
-        &self,
-        pattern: &str,
-        indexes: HashMap<Digest, Bytes>,
-    ) -> anyhow::Result<RemoteContents> {
-        *self.manifests.lock() = indexes;
+    pub(super) async fn contents(&self, pattern: &str) -> anyhow::Result<RemoteContents> {
         let mut contents = RemoteContents { is_harbor: self.is_harbor().await, ..RemoteContents::default() };
         let repositories = self.repositories(pattern, contents.is_harbor).await?;
         let parsed = |name: &String| self.missing.or_note(name, name.parse::<RepositoryName>().map_err(Into::into));
         contents.repositories = repositories.iter().filter_map(parsed).collect();
+        let first = contents.repositories.first().cloned();
+        let notes = async {
+            match &first {
+                Some(repository) => self.cache_notes(repository).await,
+                None => Ok(CacheNotes::default()),
+            }
+        };
+        let (notes, ()) = future::join(notes, self.add_images(&mut contents)).await;
+        contents.cache_notes = notes?;
+        Ok(contents)
+    }
+
+    async fn add_images(&self, contents: &mut RemoteContents) {
         if contents.is_harbor {
             // In a proxy cache project, the usual list has all tags of the upstream.
-            self.add_artifacts(&mut contents).await;
+            self.add_artifacts(contents).await;
         } else {
             let tags = stream::iter(contents.repositories.clone()).map(|name| self.tags(name));
             contents.tags = tags.buffer_unordered(LOOKUPS).flat_map(stream::iter).collect().await;
         }
-        Ok(contents)
     }
 
     async fn repositories(&self, pattern: &str, is_harbor: bool) -> anyhow::Result<Vec<String>> {
@@ -219,7 +238,8 @@ impl OtherRegistry {
 
     /// The manifest that a tag or a digest names.
     async fn resolve(&self, repository: &RepositoryName, reference: Reference) -> anyhow::Result<Descriptor> {
-        let found = self.with_retries(async || self.remote(repository).resolve(&reference).await).await;
+        let found =
+            self.with_retries(&self.manifest_pace, async || self.remote(repository).resolve(&reference).await).await;
         let RemoteManifest { digest, media_type, body } = self.judged(Some(repository), found).await?;
         self.manifests.lock().extend(body.map(|body| (digest, body)));
         Ok(Descriptor { media_type: media_type.unwrap_or_default(), digest, size: 0, annotations: BTreeMap::new() })
@@ -265,8 +285,11 @@ impl OtherRegistry {
         if let Some(known) = self.manifests.lock().get(digest) {
             return Ok(known.clone());
         }
-        let found =
-            self.with_retries(async || self.remote(repository).manifest(&Reference::Digest(*digest)).await).await;
+        let found = self
+            .with_retries(&self.manifest_pace, async || {
+                self.remote(repository).manifest(&Reference::Digest(*digest)).await
+            })
+            .await;
         let RemoteManifest { media_type, body, .. } = self.judged(Some(repository), found).await?;
         if media_type.as_deref().is_some_and(is_index) {
             self.manifests.lock().insert(*digest, body.clone());
@@ -276,7 +299,7 @@ impl OtherRegistry {
 
     /// Whether a repository has a blob.
     pub(super) async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
-        let found = self.with_retries(async || self.remote(repository).find_blob(digest).await).await;
+        let found = self.with_retries(&self.blob_pace, async || self.remote(repository).find_blob(digest).await).await;
         Ok(optional(self.judged(Some(repository), found).await)?.is_some())
     }
 
@@ -286,7 +309,7 @@ impl OtherRegistry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> anyhow::Result<Option<BoxStream<'static, std::io::Result<Bytes>>>> {
-        let found = self.with_retries(async || self.remote(repository).blob(digest, 0).await).await;
+        let found = self.with_retries(&self.blob_pace, async || self.remote(repository).blob(digest, 0).await).await;
         Ok(optional(self.judged(Some(repository), found).await)?.map(|blob| blob.stream()))
     }
 
@@ -333,7 +356,7 @@ impl OtherRegistry {
         let mut list = Paged::up_to(limit);
         loop {
             let before = list.items.len();
-            let is_complete = self.with_retries(async || match read(&mut list).await {
+            let is_complete = self.with_retries(&self.list_pace, async || match read(&mut list).await {
                 Err(error) if error.is_temporary() && list.items.len() > before => Ok(false),
                 listed => listed.map(|()| true),
             });
@@ -345,8 +368,12 @@ impl OtherRegistry {
     }
 
     /// Repeats a request while the registry is busy or does not answer.
-    async fn with_retries<T>(&self, mut request: impl AsyncFnMut() -> Result<T, RemoteError>) -> anyhow::Result<T> {
-        let _turn = self.pace.turn().await;
+    async fn with_retries<T>(
+        &self,
+        pace: &Pace,
+        mut request: impl AsyncFnMut() -> Result<T, RemoteError>,
+    ) -> anyhow::Result<T> {
+        let _turn = pace.turn().await;
         let mut failing_since = None;
         api::with_retries(async || {
             self.missing.check_end().map_err(Failure::Final)?;
@@ -373,7 +400,7 @@ impl OtherRegistry {
                 return Err(Failure::Final(anyhow!(error).context(GaveUp::AtOnce)));
             }
             if error.is_limit() {
-                self.pace.slow_down();
+                pace.slow_down();
             }
             let growing = error.is_limit().then(|| since.elapsed().min(LIMITED_PAUSE));
             tokio::time::sleep(error.retry_after().or(growing).unwrap_or_default()).await;
@@ -390,7 +417,7 @@ impl fmt::Display for OtherRegistry {
 }
 
 /// `None` if the registry does not have it.
-fn optional<T>(found: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+pub(super) fn optional<T>(found: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     match found {
         Err(error) if error.downcast_ref().is_some_and(RemoteError::is_missing) => Ok(None),
         found => found.map(Some),

@@ -1,6 +1,5 @@
 //! Pushes the blobs of an import. Each travels once, and is then mounted from a repository that has it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,30 +8,17 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use futures::TryStreamExt as _;
 use parking_lot::Mutex;
-use quick_cache::unsync::Cache;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Body, Method, Response, StatusCode};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::blob_schedule::{BlobSize, PushAttempt, PushedBlob};
 use super::options::Import;
 use super::provider::Provider;
 use super::source::ImportSource;
 use crate::client::api::{self, Failure};
-use crate::registry::image::Manifest;
 use crate::registry::oci::ANY_REPOSITORY;
-
-/// How many small blobs are pushed at a time. Their time is spent on round trips.
-pub(super) const TRANSFERS: usize = 64;
-
-/// How many large blobs are pushed at a time. More would only take bandwidth from other clients.
-const LARGE_TRANSFERS: usize = 16;
-
-/// The largest blob that counts as small, in bytes.
-const SMALL_BYTES_MAX: u64 = 1 << 20;
-
-/// For how many blobs of repositories the last attempt is remembered. Forgetting one costs a request.
-const LINKS_MAX: usize = 10_000;
 
 /// For how long a repository that had a blob is not asked again. Later, it may have collected one that no manifest names.
 const KNOWN_FOR: Duration = Duration::from_secs(30);
@@ -42,87 +28,6 @@ const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(120);
 
 /// How long an upload may take while it makes progress.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-
-/// What became of a blob.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum PushedBlob {
-    Uploaded,
-    /// The registry had it.
-    Present,
-    /// Neither the registry nor the source has it.
-    Nowhere,
-}
-
-/// Whether round trips or bandwidth limit the transfer of a blob.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum BlobSize {
-    Small,
-    Large,
-}
-
-impl BlobSize {
-    /// The sizes of the config and the layers of a manifest.
-    pub(super) fn all_in(manifest: &[u8]) -> HashMap<Digest, Self> {
-        let Manifest { config, layers, .. } = Manifest::read(manifest);
-        let size = |bytes| if bytes <= SMALL_BYTES_MAX { Self::Small } else { Self::Large };
-        config.iter().chain(&layers).map(|blob| (blob.digest, size(blob.size))).collect()
-    }
-}
-
-/// What an import has done about a blob. The task that holds the lock makes the others wait for its attempt.
-type SharedAttempt<T> = Arc<tokio::sync::Mutex<Attempt<T>>>;
-
-#[derive(Default)]
-enum Attempt<T> {
-    #[default]
-    Untried,
-    Done(T),
-    /// Further attempts do not wait for each other, because each may take a minute to fail.
-    Failed,
-}
-
-impl<T> Attempt<T> {
-    fn after(pushed: &anyhow::Result<PushedBlob>, done: T) -> Self {
-        match pushed {
-            Ok(PushedBlob::Nowhere) => Self::Untried,
-            Ok(_) => Self::Done(done),
-            Err(_) => Self::Failed,
-        }
-    }
-}
-
-/// Where the blobs of an import are, and which are on their way.
-pub(super) struct BlobSchedule {
-    /// For each blob that the images of the registry had before the import, one of its repositories.
-    pub(super) holders: HashMap<Digest, RepositoryName>,
-    /// The repository that has got each blob last.
-    uploads: Mutex<HashMap<Digest, SharedAttempt<RepositoryName>>>,
-    /// When a repository was known to have a blob.
-    links: Mutex<Cache<(RepositoryName, Digest), SharedAttempt<Instant>>>,
-    transfers: Semaphore,
-}
-
-impl BlobSchedule {
-    pub(super) fn new() -> Self {
-        Self {
-            holders: HashMap::new(),
-            uploads: Mutex::default(),
-            links: Mutex::new(Cache::new(LINKS_MAX)),
-            transfers: Semaphore::new(TRANSFERS),
-        }
-    }
-
-    fn link(&self, repository: &RepositoryName, digest: &Digest) -> SharedAttempt<Instant> {
-        let key = (repository.clone(), *digest);
-        let mut links = self.links.lock();
-        if let Some(known) = links.get(&key) {
-            return known.clone();
-        }
-        let link = SharedAttempt::default();
-        links.insert(key, link.clone());
-        link
-    }
-}
 
 impl Import {
     /// Brings a blob into a repository. Does nothing if the source does not have it either: the registry decides whether it
@@ -137,14 +42,14 @@ impl Import {
         let link = source.blobs.link(repository, digest);
         let mut attempt = link.lock().await;
         match *attempt {
-            Attempt::Done(at) if at.elapsed() < KNOWN_FOR => Ok(PushedBlob::Present),
-            Attempt::Failed => {
+            PushAttempt::Done(at) if at.elapsed() < KNOWN_FOR => Ok(PushedBlob::Present),
+            PushAttempt::Failed => {
                 drop(attempt);
                 self.add_blob(source, repository, digest, size).await
             }
-            Attempt::Untried | Attempt::Done(_) => {
+            PushAttempt::Untried | PushAttempt::Done(_) => {
                 let pushed = self.add_blob(source, repository, digest, size).await;
-                *attempt = Attempt::after(&pushed, Instant::now());
+                *attempt = PushAttempt::after(&pushed, Instant::now());
                 pushed
             }
         }
@@ -158,12 +63,12 @@ impl Import {
         digest: &Digest,
         size: BlobSize,
     ) -> anyhow::Result<PushedBlob> {
-        let upload = source.blobs.uploads.lock().entry(*digest).or_default().clone();
+        let upload = source.blobs.upload(digest);
         let mut attempt = upload.lock().await;
         let holder = match &*attempt {
-            Attempt::Done(holder) => Some(holder.clone()),
-            Attempt::Failed => None,
-            Attempt::Untried => {
+            PushAttempt::Done(holder) => Some(holder.clone()),
+            PushAttempt::Failed => None,
+            PushAttempt::Untried => {
                 let from = match source.blobs.holders.get(digest) {
                     Some(holder) => Some(holder.as_str()),
                     // An interrupted import may have left it in a repository in which no image names it yet.
@@ -171,7 +76,7 @@ impl Import {
                     None => None,
                 };
                 let pushed = self.mount_or_upload(source, repository, digest, size, from).await;
-                *attempt = Attempt::after(&pushed, repository.clone());
+                *attempt = PushAttempt::after(&pushed, repository.clone());
                 return pushed;
             }
         };
@@ -180,7 +85,7 @@ impl Import {
         let from = holder.as_ref().map(RepositoryName::as_str);
         let pushed = self.mount_or_upload(source, repository, digest, size, from).await?;
         if pushed != PushedBlob::Nowhere {
-            *upload.lock().await = Attempt::Done(repository.clone());
+            *upload.lock().await = PushAttempt::Done(repository.clone());
         }
         Ok(pushed)
     }
@@ -193,10 +98,6 @@ impl Import {
         size: BlobSize,
         from: Option<&str>,
     ) -> anyhow::Result<PushedBlob> {
-        let share = match size {
-            BlobSize::Small => 1,
-            BlobSize::Large => TRANSFERS / LARGE_TRANSFERS,
-        };
         // A manifest can name any digest. Without this check, it would get the layers of other repositories.
         let from = match from {
             Some(from) if from != repository.as_str() && source.provider.has_blob(repository, digest).await? => {
@@ -204,7 +105,7 @@ impl Import {
             }
             _ => None,
         };
-        let _turn = source.blobs.transfers.acquire_many(share as u32).await;
+        let _turn = source.blobs.turn(size).await;
         let query = from.map(|from| format!("&from={from}")).unwrap_or_default();
         let start = source.path(format!("/v2/{repository}/blobs/uploads/?mount={digest}{query}"), source.terms(None));
         let pushed = api::with_retries(async || {

@@ -8,11 +8,11 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use flotilla_storage::planted::Bug;
 use futures::future::LocalBoxFuture;
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _, future, stream};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, RequestBuilder, Response};
 
-use super::blobs::{BlobSize, PushedBlob, TRANSFERS};
+use super::blob_schedule::{BlobSize, PushedBlob, TRANSFERS};
 use super::options::Import;
 use super::present::Present;
 use super::provider::Provider;
@@ -24,7 +24,7 @@ use crate::registry::image::{Descent, Manifest, is_index};
 use crate::registry::oci::manifest_document::ManifestDocument;
 use crate::registry::oci::restore::Restore;
 use crate::tools::backup::inventory::{ImageKey, Parts};
-use crate::tools::backup::other_registry::REFERRERS_MAX;
+use crate::tools::backup::other_registry::{OtherRegistry, REFERRERS_MAX, optional};
 
 impl Import {
     /// Copies an image, and what refers to it, such as signatures.
@@ -55,26 +55,19 @@ impl Import {
                 pushed => pushed,
             }
         };
-        push(digest).await?;
         // An archive lists them like all others.
-        let Provider::Registry(other) = &source.provider else { return Ok(()) };
-        let mut descent = Descent::new([digest]);
-        let mut subjects = Vec::new();
-        let mut indexes =
-            HashSet::<Digest>::from_iter(source.media_type(&digest).filter(|kind| is_index(kind)).map(|_| digest));
-        while let Some(subject) = descent.next() {
-            if indexes.contains(&subject) {
-                let entries = Manifest::read(&other.manifest(repository, &subject).await?).manifests;
-                indexes.extend(entries.iter().filter(|entry| entry.is_nested_index()).map(|entry| entry.digest));
-                descent.add(entries.iter().map(|entry| entry.digest));
-            }
-            subjects.push(subject);
-        }
+        let Provider::Registry(other) = &source.provider else { return push(digest).await };
+        let is_index = source.media_type(&digest).is_some_and(|kind| is_index(&kind));
+        let subjects = if is_index { with_platforms(other, repository, digest).await? } else { vec![digest] };
         let mut known: HashSet<Digest> = subjects.iter().copied().collect();
-        while !subjects.is_empty() {
-            let lists = stream::iter(std::mem::take(&mut subjects));
-            let lists = lists.map(async |subject| other.referrers(repository, &subject, name).await);
-            for RemoteReferrer { digest, media_type } in lists.buffered(PUSHES).try_concat().await? {
+        let referrers_of = async |subjects: Vec<Digest>| {
+            let lists = stream::iter(subjects).map(async |subject| other.referrers(repository, &subject, name).await);
+            lists.buffered(PUSHES).try_concat().await
+        };
+        let ((), mut referrers) = future::try_join(push(digest), referrers_of(subjects)).await?;
+        while !referrers.is_empty() {
+            let mut subjects = Vec::new();
+            for RemoteReferrer { digest, media_type } in referrers {
                 if !known.insert(digest) {
                     continue;
                 }
@@ -86,6 +79,7 @@ impl Import {
                 };
                 subjects.push(digest);
             }
+            referrers = referrers_of(subjects).await?;
         }
         Ok(())
     }
@@ -184,8 +178,9 @@ impl Import {
     ) -> anyhow::Result<Option<Digest>> {
         let key = (repository.clone(), child);
         let is_here = registry.manifests.lock().contains(&key);
-        if !is_here && source.provider.has(repository, &child).await? {
-            self.push(source, registry, repository.clone(), child).await?;
+        if !is_here && source.provider.may_have(&child) {
+            // Another registry may lack some platforms.
+            optional(self.push(source, registry, repository.clone(), child).await)?;
             source.window.note_completed();
         }
         Ok(if registry.lists(&key) { None } else { Some(child) })
@@ -227,4 +222,24 @@ impl Import {
             refused => refused,
         })
     }
+}
+
+/// An index, and all manifests below it.
+async fn with_platforms(
+    other: &OtherRegistry,
+    repository: &RepositoryName,
+    index: Digest,
+) -> anyhow::Result<Vec<Digest>> {
+    let mut descent = Descent::new([index]);
+    let mut indexes = HashSet::from([index]);
+    let mut all = Vec::new();
+    while let Some(digest) = descent.next() {
+        if indexes.contains(&digest) {
+            let entries = Manifest::read(&other.manifest(repository, &digest).await?).manifests;
+            indexes.extend(entries.iter().filter(|entry| entry.is_nested_index()).map(|entry| entry.digest));
+            descent.add(entries.iter().map(|entry| entry.digest));
+        }
+        all.push(digest);
+    }
+    Ok(all)
 }

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future, stream};
 use reqwest::Method;
 use serde::Deserialize;
 
@@ -16,6 +16,7 @@ use super::deleted::warn;
 use super::options::Import;
 use super::present::Present;
 use super::tag_order::{PresentTag, by_number};
+use super::tags::PresentTags;
 use super::window::PUSHES;
 use crate::api::deleted_images::{ASKED_MAX, AbsentImage, AbsentImages};
 use crate::api::images::ListedContent;
@@ -49,13 +50,14 @@ struct DatedConfig {
 }
 
 impl Import {
-    /// Gives each tag a time, and puts those with the same time in order. The images must have been copied.
+    /// Gives each tag a time, and puts those with the same time in order. The images must have been copied. Returns the
+    /// tags here that the times were compared with.
     pub(super) async fn add_dates(
         &self,
         other: &OtherRegistry,
         registry: &Present,
         images: &mut [(Destination, Descriptor)],
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<PresentTags> {
         images.sort_by_cached_key(|(to, _)| to.tag.as_ref().map(|tag| by_number(tag.as_str())));
         let now = SystemTime::now();
         let known = |to: &Destination, digest: Digest| {
@@ -71,8 +73,8 @@ impl Import {
         );
         let unknown =
             images.iter().filter(|(to, image)| changed.contains(&to.repository) && known(to, image.digest).is_none());
-        let created =
-            self.creation_dates(unknown.map(|(to, image)| (to.repository.clone(), image.digest)).collect()).await?;
+        let unknown = unknown.map(|(to, image)| (to.repository.clone(), image.digest)).collect();
+        let (created, present) = future::try_join(self.creation_dates(unknown), self.present_tags()).await?;
         warn_of_guesses(&created);
 
         let mut guessed = BTreeMap::<RepositoryName, Vec<(Tag, Option<SystemTime>)>>::new();
@@ -83,12 +85,12 @@ impl Import {
                 guessed.entry(to.repository.clone()).or_default().push((tag.clone(), *date));
             }
         }
-        let mut present = if guessed.is_empty() { HashMap::new() } else { self.present_tags().await? };
+        let no_tags = HashMap::new();
         let mut times = HashMap::new();
         for (repository, tags) in guessed {
-            let here = present.remove(&repository).unwrap_or_default();
-            let deleted = self.deleted_here(&repository, &tags, &here).await?;
-            let found = times_of(&tags, &here, &deleted, now);
+            let here = present.get(&repository).unwrap_or(&no_tags);
+            let deleted = self.deleted_here(&repository, &tags, here).await?;
+            let found = times_of(&tags, here, &deleted, now);
             times.extend(tags.into_iter().map(|(tag, _)| (repository.clone(), Some(tag))).zip(found));
         }
 
@@ -98,7 +100,7 @@ impl Import {
                 .annotations
                 .insert(PUSHED.to_owned(), humantime::format_rfc3339_millis(time.unwrap_or(now)).to_string());
         }
-        Ok(())
+        Ok(present)
     }
 
     /// Those of the tags that an earlier import has brought, and that were deleted since.

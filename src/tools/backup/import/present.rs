@@ -4,7 +4,6 @@ use std::collections::{HashMap, HashSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
@@ -60,11 +59,10 @@ impl Import {
         self.node.open(Method::GET, "/startupz", |request| request.timeout(api::RETRY_TIMEOUT)).await.map(drop)
     }
 
-    /// What the registry here has. For an import from another registry, also the contents of its indexes.
-    pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<(Present, HashMap<Digest, Bytes>)> {
+    /// What the registry here has. Its indexes need not be read from another registry again.
+    pub(super) async fn present(&self, provider: &Provider) -> anyhow::Result<Present> {
         self.check_url().await?;
         let mut registry = Present::default();
-        let mut indexes = HashMap::new();
         let pattern = self.into.as_ref().map_or("**", RepositoryName::as_str);
         list_images(&self.node, None, pattern, ListedContent::Images, async |page| {
             registry.tags.extend(page.tags.into_iter().map(|tag| ((tag.repository, tag.tag), tag.digest)));
@@ -84,7 +82,7 @@ impl Import {
                         registry.suspect.insert(key);
                         continue;
                     }
-                    Provider::Registry(_) if is_index(&media_type) => drop(indexes.insert(digest, content.into())),
+                    Provider::Registry(other) if is_index(&media_type) => other.remember(digest, content.into()),
                     _ => {}
                 }
                 registry.manifests.get_mut().insert(key);
@@ -98,7 +96,7 @@ impl Import {
         if status.is_ok_and(|(status, _)| status.nodes.iter().any(|node| node.blobs.is_some_and(may_be_lost))) {
             registry.suspect.extend(registry.manifests.get_mut().drain());
         }
-        Ok((registry, indexes))
+        Ok(registry)
     }
 }
 

@@ -21,14 +21,6 @@ pub(super) enum Provider {
 }
 
 impl Provider {
-    /// Whether it has a manifest.
-    pub(super) async fn has(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
-        match self {
-            Self::Archive(_, blobs) => Ok(blobs.contains(digest)),
-            Self::Registry(registry) => registry.has(repository, digest).await,
-        }
-    }
-
     /// Whether it has a blob for this repository.
     pub(super) async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
         match self {

@@ -1,9 +1,8 @@
 //! Finds the images of another registry: its tags, and as far as possible those that are only pinned by digest.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use anyhow::anyhow;
-use bytes::Bytes;
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::glob;
 use flotilla_storage::Digest;
@@ -26,10 +25,9 @@ impl Import {
         other: &OtherRegistry,
         missing: &Missing,
         registry: &Present,
-        indexes: HashMap<Digest, Bytes>,
+        contents: RemoteContents,
+        running: anyhow::Result<RunningImages>,
     ) -> anyhow::Result<Vec<WantedImage>> {
-        let contents = other.contents(&self.repository, indexes).await?;
-        let running = self.node.get::<RunningImages>("/api/v1/running").await.map(|(running, _)| running);
         if !contents.is_harbor {
             warn_of_untagged(other, &running);
         }
@@ -45,6 +43,11 @@ impl Import {
 
         images.extend(looked_up(other, missing, registry, pinned).await);
         Ok(images)
+    }
+
+    /// The images that run in Kubernetes.
+    pub(super) async fn running(&self) -> anyhow::Result<RunningImages> {
+        Ok(self.node.get("/api/v1/running").await?.0)
     }
 
     /// The manifests that run and may be in the other registry, each with whether its workload names that registry.

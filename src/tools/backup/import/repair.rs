@@ -8,7 +8,7 @@ use flotilla_storage::Digest;
 use futures::{StreamExt as _, stream};
 use reqwest::{Method, StatusCode};
 
-use super::blobs::{BlobSize, PushedBlob};
+use super::blob_schedule::{BlobSize, PushedBlob};
 use super::options::Import;
 use super::provider::Provider;
 use super::source::{ImportSource, Unavailable, name_of};

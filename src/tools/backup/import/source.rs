@@ -11,7 +11,7 @@ use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::blobs::BlobSchedule;
+use super::blob_schedule::BlobSchedule;
 use super::provider::Provider;
 use super::window::Window;
 use crate::registry::oci::restore::Restore;

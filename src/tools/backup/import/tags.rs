@@ -48,7 +48,7 @@ impl Changed {
 }
 
 /// The tags of the registry here, by repository.
-type PresentTags = HashMap<RepositoryName, HashMap<Tag, PresentTag>>;
+pub(super) type PresentTags = HashMap<RepositoryName, HashMap<Tag, PresentTag>>;
 
 impl Import {
     /// Changes the tags of complete images. `present` must have the current tags of their repositories.

@@ -212,7 +212,9 @@ impl OtherRegistry {
             number += 1;
             ensure!(number <= PAGES_MAX, "it does not end");
             let path = format!("{path}page_size=100&page={number}");
-            let page = self.with_retries(async || self.client.harbor_page(&self.upstream, &path, image).await).await;
+            let page = self
+                .with_retries(&self.list_pace, async || self.client.harbor_page(&self.upstream, &path, image).await)
+                .await;
             let HarborPage { items, total } = page.with_context(|| format!("cannot read page {number}"))?;
             totals.extend(total);
             listed += items.len();

@@ -1,0 +1,121 @@
+//! Where the blobs of an import are, and how many are on their way.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use flotilla_raft::RepositoryName;
+use flotilla_storage::Digest;
+use parking_lot::Mutex;
+use quick_cache::unsync::Cache;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::registry::image::Manifest;
+
+/// How many small blobs are pushed at a time. Their time is spent on round trips.
+pub(super) const TRANSFERS: usize = 64;
+
+/// How many large blobs are pushed at a time. More would only take bandwidth from other clients.
+const LARGE_TRANSFERS: usize = 16;
+
+/// The largest blob that counts as small, in bytes.
+const SMALL_BYTES_MAX: u64 = 1 << 20;
+
+/// For how many blobs of repositories the last attempt is remembered. Forgetting one costs a request.
+const LINKS_MAX: usize = 10_000;
+
+/// What became of a blob.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PushedBlob {
+    Uploaded,
+    /// The registry had it.
+    Present,
+    /// Neither the registry nor the source has it.
+    Nowhere,
+}
+
+/// Whether round trips or bandwidth limit the transfer of a blob.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BlobSize {
+    Small,
+    Large,
+}
+
+impl BlobSize {
+    /// The sizes of the config and the layers of a manifest.
+    pub(super) fn all_in(manifest: &[u8]) -> HashMap<Digest, Self> {
+        let Manifest { config, layers, .. } = Manifest::read(manifest);
+        let size = |bytes| if bytes <= SMALL_BYTES_MAX { Self::Small } else { Self::Large };
+        config.iter().chain(&layers).map(|blob| (blob.digest, size(blob.size))).collect()
+    }
+}
+
+/// What an import has done about a blob. The task that holds the lock makes the others wait for its attempt.
+type SharedAttempt<T> = Arc<tokio::sync::Mutex<PushAttempt<T>>>;
+
+#[derive(Default)]
+pub(super) enum PushAttempt<T> {
+    #[default]
+    Untried,
+    Done(T),
+    /// Further attempts do not wait for each other, because each may take a minute to fail.
+    Failed,
+}
+
+impl<T> PushAttempt<T> {
+    pub(super) fn after(pushed: &anyhow::Result<PushedBlob>, done: T) -> Self {
+        match pushed {
+            Ok(PushedBlob::Nowhere) => Self::Untried,
+            Ok(_) => Self::Done(done),
+            Err(_) => Self::Failed,
+        }
+    }
+}
+
+/// The blobs of all repositories together.
+pub(super) struct BlobSchedule {
+    /// For each blob that the images of the registry had before the import, one of its repositories.
+    pub(super) holders: HashMap<Digest, RepositoryName>,
+    /// The repository that has got each blob last.
+    uploads: Mutex<HashMap<Digest, SharedAttempt<RepositoryName>>>,
+    /// When a repository was known to have a blob.
+    links: Mutex<Cache<(RepositoryName, Digest), SharedAttempt<Instant>>>,
+    transfers: Semaphore,
+}
+
+impl BlobSchedule {
+    pub(super) fn new() -> Self {
+        Self {
+            holders: HashMap::new(),
+            uploads: Mutex::default(),
+            links: Mutex::new(Cache::new(LINKS_MAX)),
+            transfers: Semaphore::new(TRANSFERS),
+        }
+    }
+
+    /// Waits until a blob may be pushed.
+    pub(super) async fn turn(&self, size: BlobSize) -> SemaphorePermit<'_> {
+        let share = match size {
+            BlobSize::Small => 1,
+            BlobSize::Large => TRANSFERS / LARGE_TRANSFERS,
+        };
+        self.transfers.acquire_many(share as u32).await.expect("the semaphore is never closed")
+    }
+
+    /// The attempt to bring a blob into the registry.
+    pub(super) fn upload(&self, digest: &Digest) -> SharedAttempt<RepositoryName> {
+        self.uploads.lock().entry(*digest).or_default().clone()
+    }
+
+    /// The attempt to bring a blob into one repository.
+    pub(super) fn link(&self, repository: &RepositoryName, digest: &Digest) -> SharedAttempt<Instant> {
+        let key = (repository.clone(), *digest);
+        let mut links = self.links.lock();
+        if let Some(known) = links.get(&key) {
+            return known.clone();
+        }
+        let link = SharedAttempt::default();
+        links.insert(key, link.clone());
+        link
+    }
+}
