@@ -13,10 +13,12 @@ use reqwest::{Body, Method, Response, StatusCode};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::blob_schedule::{BlobSize, PushAttempt, PushedBlob};
 use super::options::Import;
 use super::provider::Provider;
-use super::source::{BlobState, ImportSource};
+use super::source::ImportSource;
 use crate::client::api::{self, Failure};
+use crate::registry::oci::ANY_REPOSITORY;
 
 /// For how long a repository that had a blob is not asked again. Later, it may have collected one that no manifest names.
 const KNOWN_FOR: Duration = Duration::from_secs(30);
@@ -27,16 +29,6 @@ const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(120);
 /// How long an upload may take while it makes progress.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// What became of a blob.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum PushedBlob {
-    Uploaded,
-    /// The registry had it.
-    Present,
-    /// Neither the registry nor the source has it.
-    Nowhere,
-}
-
 impl Import {
     /// Brings a blob into a repository. Does nothing if the source does not have it either: the registry decides whether it
     /// accepts the manifest without it.
@@ -45,36 +37,55 @@ impl Import {
         source: &ImportSource,
         repository: &RepositoryName,
         digest: &Digest,
+        size: BlobSize,
     ) -> anyhow::Result<PushedBlob> {
-        let shared = source.blobs.lock().entry(*digest).or_default().clone();
-        let mut state = shared.lock().await;
-        let from = match &*state {
-            BlobState::Held { by, at } if by == repository && at.elapsed() < KNOWN_FOR => {
-                return Ok(PushedBlob::Present);
+        let link = source.blobs.link(repository, digest);
+        let mut attempt = link.lock().await;
+        match *attempt {
+            PushAttempt::Done(at) if at.elapsed() < KNOWN_FOR => Ok(PushedBlob::Present),
+            PushAttempt::Failed => {
+                drop(attempt);
+                self.add_blob(source, repository, digest, size).await
             }
-            BlobState::Held { by, .. } => Some(by.clone()),
-            BlobState::Failed => None,
-            BlobState::Untried => {
-                // The lock makes all other images with this blob wait.
-                let pushed = self.mount_or_upload(source, repository, digest, None).await;
-                *state = match pushed {
-                    Ok(PushedBlob::Nowhere) => BlobState::Untried,
-                    Ok(_) => BlobState::Held { by: repository.clone(), at: Instant::now() },
-                    Err(_) => BlobState::Failed,
+            PushAttempt::Untried | PushAttempt::Done(_) => {
+                let pushed = self.add_blob(source, repository, digest, size).await;
+                *attempt = PushAttempt::after(&pushed, Instant::now());
+                pushed
+            }
+        }
+    }
+
+    /// Mounts a blob from a repository that has it. If none does, the first one that needs it gets an upload.
+    async fn add_blob(
+        &self,
+        source: &ImportSource,
+        repository: &RepositoryName,
+        digest: &Digest,
+        size: BlobSize,
+    ) -> anyhow::Result<PushedBlob> {
+        let upload = source.blobs.upload(digest);
+        let mut attempt = upload.lock().await;
+        let holder = match &*attempt {
+            PushAttempt::Done(holder) => Some(holder.clone()),
+            PushAttempt::Failed => None,
+            PushAttempt::Untried => {
+                let from = match source.blobs.holders.get(digest) {
+                    Some(holder) => Some(holder.as_str()),
+                    // An interrupted import may have left it in a repository in which no image names it yet.
+                    None if size == BlobSize::Large => Some(ANY_REPOSITORY),
+                    None => None,
                 };
+                let pushed = self.mount_or_upload(source, repository, digest, size, from).await;
+                *attempt = PushAttempt::after(&pushed, repository.clone());
                 return pushed;
             }
         };
-        drop(state);
+        drop(attempt);
 
-        // A manifest can name any digest. Without this check, it would get the layers of other repositories.
-        let from = match from {
-            Some(from) if from != *repository && source.provider.has_blob(repository, digest).await? => Some(from),
-            _ => None,
-        };
-        let pushed = self.mount_or_upload(source, repository, digest, from.as_ref()).await?;
+        let from = holder.as_ref().map(RepositoryName::as_str);
+        let pushed = self.mount_or_upload(source, repository, digest, size, from).await?;
         if pushed != PushedBlob::Nowhere {
-            *shared.lock().await = BlobState::Held { by: repository.clone(), at: Instant::now() };
+            *upload.lock().await = PushAttempt::Done(repository.clone());
         }
         Ok(pushed)
     }
@@ -84,9 +95,17 @@ impl Import {
         source: &ImportSource,
         repository: &RepositoryName,
         digest: &Digest,
-        from: Option<&RepositoryName>,
+        size: BlobSize,
+        from: Option<&str>,
     ) -> anyhow::Result<PushedBlob> {
-        let _turn = source.transfers.acquire().await;
+        // A manifest can name any digest. Without this check, it would get the layers of other repositories.
+        let from = match from {
+            Some(from) if from != repository.as_str() && source.provider.has_blob(repository, digest).await? => {
+                Some(from)
+            }
+            _ => None,
+        };
+        let _turn = source.blobs.turn(size).await;
         let query = from.map(|from| format!("&from={from}")).unwrap_or_default();
         let start = source.path(format!("/v2/{repository}/blobs/uploads/?mount={digest}{query}"), source.terms(None));
         let pushed = api::with_retries(async || {

@@ -1,9 +1,8 @@
 //! Finds the images of another registry: its tags, and as far as possible those that are only pinned by digest.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use anyhow::anyhow;
-use bytes::Bytes;
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::glob;
 use flotilla_storage::Digest;
@@ -11,7 +10,8 @@ use futures::{StreamExt, future, stream};
 
 use super::options::Import;
 use super::present::Present;
-use super::source::{PUSHES, WantedImage, name_of};
+use super::source::{WantedImage, name_of};
+use super::window::PUSHES;
 use crate::admission::workloads::RunningImages;
 use crate::terminal::output::complain;
 use crate::tools::backup::layout::{Descriptor, Destination};
@@ -25,10 +25,9 @@ impl Import {
         other: &OtherRegistry,
         missing: &Missing,
         registry: &Present,
-        indexes: HashMap<Digest, Bytes>,
+        contents: RemoteContents,
+        running: anyhow::Result<RunningImages>,
     ) -> anyhow::Result<Vec<WantedImage>> {
-        let contents = other.contents(&self.repository, indexes).await?;
-        let running = self.node.get::<RunningImages>("/api/v1/running").await.map(|(running, _)| running);
         if !contents.is_harbor {
             warn_of_untagged(other, &running);
         }
@@ -38,15 +37,17 @@ impl Import {
         };
         pinned.extend(contents.untagged.into_iter().map(|key| (key, true)));
 
-        let mut tags = Vec::from_iter(contents.tags);
-        // So that each run gets further if the other registry limits its requests.
-        tags.sort_by_cached_key(|tag| registry.tags.contains_key(tag));
         let mut images = Vec::from_iter(
-            tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None)),
+            contents.tags.into_iter().map(|(repository, tag)| (Destination { repository, tag: Some(tag) }, None)),
         );
 
         images.extend(looked_up(other, missing, registry, pinned).await);
         Ok(images)
+    }
+
+    /// The images that run in Kubernetes.
+    pub(super) async fn running(&self) -> anyhow::Result<RunningImages> {
+        Ok(self.node.get("/api/v1/running").await?.0)
     }
 
     /// The manifests that run and may be in the other registry, each with whether its workload names that registry.
