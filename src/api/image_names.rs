@@ -11,7 +11,7 @@ use crate::access::Client;
 use crate::documents::access::Permission;
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::http::request::{header, query};
+use crate::http::request::{header, query, query_all};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::image::{ImageName, Pointer};
@@ -21,6 +21,9 @@ use crate::values::text::bare;
 
 /// The longest name, in bytes.
 const NAME_MAX: usize = 1000;
+
+/// The most further images that one request resolves.
+const MORE_MAX: usize = 100;
 
 /// An image in a repository that the client may pull from. It need not exist.
 #[derive(Clone)]
@@ -164,11 +167,25 @@ pub(crate) struct ResolvedImage {
     /// Whether a name of this registry was dropped from the beginning of the name; missing otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) own_host: bool,
+    /// The images of the parameter `more`, up to the first that is not found or not allowed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(value_type = Vec<Object>))]
+    pub(crate) more: Vec<ResolvedImage>,
+}
+
+impl ResolvedImage {
+    async fn of(image: &NamedImage) -> Result<Self, HttpError> {
+        let digest = image.digest().await?;
+        Ok(Self { repository: image.name.path.clone(), digest, own_host: image.has_own_host, more: Vec::new() })
+    }
 }
 
 /// Finds the digest of an image. This does not count as a pull, and asks no upstream.
 #[cfg_attr(test, utoipa::path(
-    params(("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough")),
+    params(
+        ("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough"),
+        ("more" = Option<String>, Query, description = "A further image. May be repeated; the first 100 count"),
+    ),
     responses((status = 200, body = ResolvedImage), (status = 404, body = Object, description = "There is no such image; `detail.repository` is the repository that the name stands for")),
 ))]
 #[get("/api/v1/resolve")]
@@ -176,7 +193,11 @@ pub(super) async fn resolve_image(node: web::Data<Node>, request: HttpRequest) -
     let freshness = node.catch_up().await?;
     let image = NamedImage::in_query(&node, &request).await?;
     let detail = serde_json::json!({ "repository": image.name.path, "own_host": image.has_own_host });
-    let digest = image.digest().await.map_err(|error| freshness.missing(error).detail(detail))?;
-    let resolved = ResolvedImage { repository: image.name.path, digest, own_host: image.has_own_host };
+    let mut resolved = ResolvedImage::of(&image).await.map_err(|error| freshness.missing(error).detail(detail))?;
+    for text in query_all(&request, "more").iter().take(MORE_MAX) {
+        let Ok(image) = NamedImage::of(&node, &request, text).await else { break };
+        let Ok(found) = ResolvedImage::of(&image).await else { break };
+        resolved.more.push(found);
+    }
     Ok(at_revision(node.consensus.applied_index(), freshness, &resolved))
 }

@@ -10,13 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use super::image_names::NamedImage;
 use crate::http::checked;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::freshness::Freshness;
 use crate::http::record::HandlerNotes;
 use crate::http::request::query;
 use crate::http::revision::{answer, at_revision};
 use crate::node::Node;
 use crate::registry::view::{Repository, View};
 use crate::trust::inspection::{AttachmentRole, Inspection, READ_TIMEOUT, Wanted, WantedRows};
+use crate::values::timestamp::rfc3339;
 
 /// The most findings and packages in a response.
 const ROWS_MAX: usize = 10_000;
@@ -24,6 +26,9 @@ const ROWS_MAX: usize = 10_000;
 /// The most tags on a page, and how long their signatures may be read.
 const TAGS_MAX: usize = 200;
 const TAGS_WITHIN: Duration = Duration::from_secs(8);
+
+/// The most tags on a page that only has their times.
+const BRIEF_TAGS_MAX: usize = 5000;
 
 /// Says who signed an image, how it was built, and what its scans and SBOMs contain.
 ///
@@ -88,11 +93,26 @@ pub(crate) struct DescribedTag {
     pub(crate) last_pulled: Option<String>,
 }
 
+/// A page of the tags of a repository, with only two fields of [`DescribedTag`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BriefTags {
+    pub(crate) repository: String,
+    pub(crate) tags: Vec<BriefTag>,
+}
+
+/// A tag, and when it was last pushed or moved.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BriefTag {
+    pub(crate) tag: String,
+    pub(crate) pushed: String,
+}
+
 /// Lists the tags of a repository by name, with their images and signatures. The tags of attachments are left out.
 #[cfg_attr(test, utoipa::path(
     params(
         ("repository" = String, Path, description = "The repository; may contain slashes"),
         ("after" = Option<String>, Query, description = "Only tags after this one, from a `Link`"),
+        ("brief" = Option<bool>, Query, description = "`true` for only `tag` and `pushed`, which is much faster"),
     ),
     responses(
         (status = 200, body = DescribedTags, description = "`Link` refers to the next page"),
@@ -105,13 +125,13 @@ pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -
     let view = View::of(&request)?;
     let after = query(&request, "after").map(|tag| tag.parse::<Tag>()).transpose()?;
     let freshness = node.catch_up().await?;
+    if query(&request, "brief").is_some_and(|value| value == "true") {
+        let (page, last) = blocking_http(move || brief_tags(&repository, after.as_ref(), freshness)).await?;
+        let next = last.map(|last| format!("{}?brief=true&after={last}", page.repository));
+        return Ok(with_link(at_revision(node.consensus.applied_index(), freshness, &page), next));
+    }
     let read = node.inspector.examine(&view, TAGS_WITHIN, move |examiner| {
-        if !repository.exists()? {
-            return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
-        }
-        let records = repository.tag_records(after.as_ref(), TAGS_MAX)?;
-        let may_have_more = records.len() == TAGS_MAX;
-        let mut last = if may_have_more { records.last().map(|(tag, _)| tag.clone()) } else { None };
+        let TagPage { records, mut last } = TagPage::read(&repository, after.as_ref(), TAGS_MAX, freshness)?;
         let mut tags = Vec::new();
         for (tag, TagRecord { digest, .. }) in records {
             if !repository.images().is_attachment_tag(&tag, &digest)? {
@@ -124,15 +144,58 @@ pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -
                 break;
             }
         }
-        Ok((DescribedTags { repository: repository.to_string(), tags }, last))
+        Ok::<_, HttpError>((DescribedTags { repository: repository.to_string(), tags }, last))
     });
     let (page, last) = read.await?;
-    let mut response = at_revision(node.consensus.applied_index(), freshness, &page);
-    if let Some(last) = last {
-        let next = checked(format_args!("</api/v1/tags/{}?after={last}>; rel=\"next\"", page.repository));
-        response.headers_mut().insert(LINK, next);
+    let next = last.map(|last| format!("{}?after={last}", page.repository));
+    Ok(with_link(at_revision(node.consensus.applied_index(), freshness, &page), next))
+}
+
+/// Some tags of a repository, as they are stored.
+struct TagPage {
+    records: Vec<(Tag, TagRecord)>,
+    /// The tag after which the next page begins; `None` on the last page.
+    last: Option<Tag>,
+}
+
+impl TagPage {
+    fn read(
+        repository: &Repository,
+        after: Option<&Tag>,
+        limit: usize,
+        freshness: Freshness,
+    ) -> Result<Self, HttpError> {
+        if !repository.exists()? {
+            return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
+        }
+        let records = repository.tag_records(after, limit)?;
+        let last = if records.len() == limit { records.last().map(|(tag, _)| tag.clone()) } else { None };
+        Ok(Self { records, last })
     }
-    Ok(response)
+}
+
+/// Reads a page, and the tag after which the next one begins. Does blocking I/O.
+fn brief_tags(
+    repository: &Repository,
+    after: Option<&Tag>,
+    freshness: Freshness,
+) -> Result<(BriefTags, Option<Tag>), HttpError> {
+    let TagPage { records, last } = TagPage::read(repository, after, BRIEF_TAGS_MAX, freshness)?;
+    let mut tags = Vec::new();
+    for (tag, record) in records {
+        if !repository.images().is_attachment_tag(&tag, &record.digest)? {
+            tags.push(BriefTag { tag: tag.to_string(), pushed: rfc3339(record.time_ms) });
+        }
+    }
+    Ok((BriefTags { repository: repository.to_string(), tags }, last))
+}
+
+/// Adds the link to the next page of tags. `next` is its repository with the query.
+fn with_link(mut response: HttpResponse, next: Option<String>) -> HttpResponse {
+    if let Some(next) = next {
+        response.headers_mut().insert(LINK, checked(format_args!("</api/v1/tags/{next}>; rel=\"next\"")));
+    }
+    response
 }
 
 impl DescribedTag {

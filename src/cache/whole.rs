@@ -8,6 +8,7 @@ use flotilla_storage::Digest;
 use super::{Cached, Fetcher};
 use crate::cache::client::RemoteError;
 use crate::process::blocking::blocking;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::image::{Companion, Descent, Manifest, Platform};
 use crate::registry::oci::extract::Reference;
 
@@ -85,9 +86,7 @@ impl Fetcher {
                 return Err(RemoteError::invalid(format!("the image has more than {MANIFESTS_MAX} manifests")));
             }
         }
-        for blob in blobs {
-            self.keep_blob(&cached, blob).await?;
-        }
+        self.keep_blobs(&cached, blobs).await?;
         if self.wants_signatures()? { self.signatures_of_image(&cached, digest).await } else { Ok(()) }
     }
 
@@ -156,12 +155,19 @@ impl Fetcher {
             if descent.added() > MANIFESTS_MAX {
                 return Err(RemoteError::invalid(format!("the image has more than {MANIFESTS_MAX} manifests")));
             }
-            for blob in record.blobs {
-                self.keep_blob(cached, blob).await?;
-            }
+            self.keep_blobs(cached, record.blobs).await?;
             stored.push(next);
         }
         Ok(stored)
+    }
+
+    async fn keep_blobs(&self, cached: &Cached, blobs: Vec<Digest>) -> Result<(), RemoteError> {
+        let progress = ProgressBar::start("fetched", Amount::Count(blobs.len() as u64, "blob"));
+        for blob in blobs {
+            self.keep_blob(cached, blob).await?;
+            progress.add(1);
+        }
+        Ok(())
     }
 
     /// The manifest that the upstream of a repository has for a reference now; `None` if it has none, or if there is no upstream.

@@ -29,8 +29,9 @@ use crate::client::documents::{reviving, tell_warnings};
 use crate::client::password::ask;
 use crate::documents::account::{User, check_name, is_name};
 use crate::documents::source::keeping_source;
+use crate::terminal::input;
 use crate::terminal::output::{complain, say_empty, table};
-use crate::values::{password, text};
+use crate::values::password;
 pub(super) use robots::RobotCommand;
 
 /// Manage users, their passwords, groups and tokens
@@ -256,7 +257,7 @@ impl NewPassword {
                 ensure!(ask("Repeat it")? == typed, "the passwords differ, so nothing was changed");
                 typed
             }
-            true => text::read_stdin()?,
+            true => input::read_stdin()?,
             false => return Ok(URL_SAFE_NO_PAD.encode(rand::random::<[u8; 15]>())),
         };
         password::parse(&typed).and_then(password::long_enough).map_err(anyhow::Error::msg)

@@ -30,7 +30,6 @@ use crate::documents::{Document, combined, files, join, parse_stored, removals};
 use crate::events::hooks::receiver_warnings;
 use crate::terminal::output::{complain, say, say_lines};
 use crate::terminal::{confirm, input};
-use crate::values::text;
 use checkout::FilesPlace;
 
 /// The most documents that one line names.
@@ -196,7 +195,7 @@ impl Apply {
             }
             return if is_none { Ok(Vec::new()) } else { files::read(file) };
         }
-        let text = text::read_stdin()?;
+        let text = input::read_stdin()?;
         if self.prune && is_empty_list(&text) {
             return Ok(Vec::new());
         }
@@ -243,8 +242,7 @@ impl Apply {
     }
 
     async fn apply_config_map(&self) -> anyhow::Result<()> {
-        let fill =
-            |request: RequestBuilder| request.query(&[("if_changed", self.if_changed)]).timeout(api::RETRY_TIMEOUT);
+        let fill = |request: RequestBuilder| request.query(&[("if_changed", self.if_changed)]);
         // Asked first, because the node that refuses may be replaced right afterwards.
         let is_mixed = self.has_nodes_of_another_release().await;
         let response = self.node.open(Method::POST, "/api/v1/documents/config-map", fill).await?;
@@ -271,8 +269,11 @@ impl Apply {
     async fn apply(&self, documents: &[Document], source: Option<&PruneSource>) -> anyhow::Result<()> {
         let (DocumentVersions { revision, versions }, _) = self.node.get("/api/v1/documents").await?;
         let owner = TeamOwner::of(&self.node).await?;
+        let in_force = BTreeSet::from_iter(versions.iter().map(|version| &version.document));
         for document in documents {
-            if let Some(owner) = &owner {
+            if let Some(owner) = &owner
+                && !in_force.contains(&document.name)
+            {
                 owner.check_readable(&self.node, &document.name).await?;
             }
             if let Some(flaw) = &document.flaw {
@@ -303,7 +304,6 @@ impl Apply {
                 deleted_rules.push(name);
             }
         }
-        let in_force = BTreeSet::from_iter(versions.iter().map(|version| &version.document));
         let existing = documents.iter().map(|document| &document.name).filter(|name| in_force.contains(name));
         let mut stored_texts = BTreeMap::from_iter(texts_at(&self.node, existing.cloned().collect(), revision).await?);
         for Document { name, text: declared, .. } in documents {
@@ -371,8 +371,7 @@ impl Apply {
         let response = match source {
             Some(source) => self.sync(source, &body, revision, SyncStep::Apply).await?,
             None => {
-                let fill =
-                    |request: RequestBuilder| reviving(fill(request), self.revive_secrets).timeout(api::RETRY_TIMEOUT);
+                let fill = |request: RequestBuilder| reviving(fill(request), self.revive_secrets);
                 self.node.send(Method::PUT, "/api/v1/documents", fill).await?
             }
         };
@@ -431,7 +430,7 @@ impl Apply {
         if let Some(path) = &source.place.path {
             query.push(("path", path.clone()));
         }
-        let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query).timeout(api::RETRY_TIMEOUT);
+        let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query);
         let response = self.node.open(Method::POST, "/api/v1/documents/sync", fill).await?;
         api::accepted(response).await
     }
@@ -515,8 +514,7 @@ impl Apply {
 
     /// Whether the node has a file in `secrets_dir`; `None` if it cannot say.
     async fn has_secret_file(&self, path: &str) -> anyhow::Result<Option<bool>> {
-        let limited = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT);
-        let response = self.node.open(Method::GET, "/api/v1/secret-files", limited).await?;
+        let response = self.node.open(Method::GET, "/api/v1/secret-files", |request| request).await?;
         // A node may read files in a directory that it cannot list.
         if response.status() == StatusCode::CONFLICT {
             return Ok(None);
@@ -527,7 +525,7 @@ impl Apply {
 
     async fn was_in_force(&self, document: &Document) -> anyhow::Result<bool> {
         let path = format!("/api/v1/documents/{}/history", document.name);
-        let answer = self.node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+        let answer = self.node.open(Method::GET, &path, |request| request).await?;
         if answer.status() == StatusCode::NOT_FOUND {
             return Ok(false);
         }

@@ -11,9 +11,10 @@ use super::options::Query;
 use crate::access::audit::{AuditAction, CSV_HEADER};
 use crate::api::audit::{AuditQuery, AuditRecords, ToldGaps};
 use crate::client::api;
+use crate::process::progress::{Amount, Progress, ProgressBar};
 use crate::terminal::input;
 use crate::terminal::output::{self, complain};
-use crate::values::escape;
+use crate::values::{escape, timestamp};
 
 /// Search the audit logs of all nodes, and print who did what.
 ///
@@ -114,16 +115,31 @@ impl Audit {
             self.explain_empty();
         }
         let mut told = ToldGaps::default();
+        let newest = found.records.iter().map(|record| record.time.to_string()).max().unwrap_or_default();
+        let progress = ProgressBar::empty();
         loop {
             told.csv_lines(&found).into_iter().for_each(output::say);
 
             if found.next_until.is_none() {
                 break;
             }
+            progress.set(self.exported_period(&newest, &found));
             asked.until = found.next_until;
             found = self.search(&asked).await?;
         }
         Ok(tell_completeness(&found, &told.sentences))
+    }
+
+    /// How far an export has come after a page. The number of records is unknown, but their period is not.
+    fn exported_period(&self, newest: &str, found: &AuditRecords) -> Option<Progress> {
+        let newest = timestamp::parse(newest)?;
+        let reached = timestamp::parse(found.next_until.as_ref()?)?;
+        let mut oldest = timestamp::parse(&self.since)?;
+        if let Some(complete_since) = timestamp::parse(&found.completeness.since).filter(|since| *since < reached) {
+            oldest = oldest.max(complete_since);
+        }
+        let minutes = |since| newest.saturating_sub(since).as_secs().div_ceil(60);
+        Some(Progress::new("exported", minutes(reached), Amount::Count(minutes(oldest), "minute")))
     }
 
     fn explain_empty(&self) {

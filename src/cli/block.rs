@@ -168,7 +168,7 @@ impl BlockCommand {
             query.push(("since", since.clone()));
         }
         query.extend([("image", self.image.clone()), ("quick", is_quick.to_string())]);
-        let fill = |request: RequestBuilder| request.query(&query).timeout(api::RETRY_TIMEOUT);
+        let fill = |request: RequestBuilder| request.query(&query);
         let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
         Ok(api::accepted(answer).await?.json().await?)
     }

@@ -395,7 +395,7 @@ impl Delete {
     fn run(self) -> anyhow::Result<()> {
         api::run(async {
             let path = format!("/api/v1/documents/{}", self.document);
-            let current = self.node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+            let current = self.node.open(Method::GET, &path, |request| request).await?;
             // No warning is about a document that does not exist. Other refusals are left to the deletion itself.
             if self.dry_run || current.status() == StatusCode::NOT_FOUND {
                 api::accepted(current).await?;
@@ -478,7 +478,7 @@ async fn warn_of_copy(node: &Node, name: &DocumentName) -> anyhow::Result<()> {
 /// Prints the rules that would disappear if a document got this text. Returns whether there are any.
 async fn show_removed_rules(node: &Node, name: &DocumentName, new: &str) -> anyhow::Result<bool> {
     let path = format!("/api/v1/documents/{name}");
-    let response = node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+    let response = node.open(Method::GET, &path, |request| request).await?;
     // There is no such document, or the change will get the same refusal.
     if response.status().is_client_error() {
         return Ok(false);

@@ -18,7 +18,7 @@ use crate::client::documents::text_at;
 use crate::documents::files;
 use crate::documents::source::source_in;
 use crate::terminal::confirm;
-use crate::terminal::output::{complain, complain_of, path_argument, say};
+use crate::terminal::output::{complain, complain_of, path_argument, say, without_status_line};
 use crate::values::text;
 
 /// Change a document in your editor, or write a new one.
@@ -217,8 +217,9 @@ impl EditedFile {
 
     /// Runs the editor through the shell, as git does, and waits for it.
     fn open(&self, editor: &str) -> anyhow::Result<()> {
-        let status = Command::new("sh").arg("-c").arg(format!("{editor} \"$@\"")).arg("sh").arg(&self.path).status();
-        let status = status.context("cannot run sh, which starts the editor")?;
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("{editor} \"$@\"")).arg("sh").arg(&self.path);
+        let status = without_status_line(|| command.status()).context("cannot run sh, which starts the editor")?;
         ensure!(status.success(), "the editor `{editor}` has failed ({status}); VISUAL or EDITOR chooses another one");
         Ok(())
     }

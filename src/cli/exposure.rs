@@ -7,7 +7,6 @@ use reqwest::{Method, RequestBuilder};
 use super::inspect::made;
 use super::options::Query;
 use crate::admission::workloads::{ExposedImage, Exposure};
-use crate::client::api;
 use crate::client::api::accepted;
 use crate::registry::image::ShortDigest;
 use crate::terminal::input::success_if_complete;
@@ -24,9 +23,7 @@ pub(super) async fn search(query: &Query, question: &Question, cluster: Option<&
         Question::Package(..) => ("package", question.to_string()),
         Question::Severity(severity) => ("severity", severity.to_string()),
     };
-    let fill = |request: RequestBuilder| {
-        request.query(&[parameter]).query(&[("cluster", cluster)]).timeout(api::RETRY_TIMEOUT)
-    };
+    let fill = |request: RequestBuilder| request.query(&[parameter]).query(&[("cluster", cluster)]);
     let found = accepted(query.node.open(Method::GET, "/api/v1/running/search", fill).await?).await?.json().await?;
     query.show(&found, |found: &Exposure| {
         let tables = [affected(found, question), unknown(found)].into_iter().flatten();

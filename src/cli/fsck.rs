@@ -14,10 +14,10 @@ use super::options::Format;
 use crate::client::api;
 use crate::node::cluster::recovery::{each_file, incomplete_images};
 use crate::peers::node_id;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::maintenance::{Verification, take_back};
 use crate::server::lifecycle;
 use crate::terminal::output::{complain, counted, say};
-use crate::terminal::progress::{Amount, ProgressBar};
 
 /// Verify the log, the state and all blobs of a stopped node.
 ///

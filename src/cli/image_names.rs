@@ -11,10 +11,14 @@ use serde_json::Value;
 use crate::api::image_names::{ResolvedImage, unknown_host, unknown_host_before};
 use crate::client::api::{self, Node};
 use crate::documents::image_reference::without_scheme;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::image::{ImageName, Pointer};
 use crate::terminal::input;
 use crate::values::text::bare;
 use crate::values::{escape, name};
+
+/// A query with many names ends at this size, because proxies limit the length of a URL.
+const QUERY_BYTES: usize = 3000;
 
 /// Parses the name of an image in an option.
 pub(super) fn image(text: &str) -> Result<ImageName, String> {
@@ -187,8 +191,32 @@ pub(super) async fn resolve(node: &Node, name: &ImageName) -> anyhow::Result<Res
     Ok(api::accepted(ask(node, &name.to_string()).await?).await?.json().await?)
 }
 
+/// Asks for the manifests of many images, and returns them in the same order.
+pub(super) async fn resolve_all(node: &Node, names: &[&ImageName]) -> anyhow::Result<Vec<ResolvedImage>> {
+    let progress = ProgressBar::start("found", Amount::Count(names.len() as u64, "image"));
+    let mut resolved = Vec::new();
+    // The node stops before a name that it cannot resolve. That one begins the next request, which gets the reason.
+    while let Some([first, rest @ ..]) = names.get(resolved.len()..) {
+        let mut query =
+            form_urlencoded::Serializer::new(String::new()).append_pair("image", &first.to_string()).finish();
+        for name in rest {
+            if query.len() >= QUERY_BYTES {
+                break;
+            }
+            query.push_str("&more=");
+            query.extend(form_urlencoded::byte_serialize(name.to_string().as_bytes()));
+        }
+        let (mut found, _): (ResolvedImage, _) = node.get(&format!("/api/v1/resolve?{query}")).await?;
+        let more = std::mem::take(&mut found.more);
+        progress.add(1 + more.len() as u64);
+        resolved.push(found);
+        resolved.extend(more);
+    }
+    Ok(resolved)
+}
+
 async fn ask(node: &Node, image: &str) -> anyhow::Result<Response> {
-    let fill = |request: reqwest::RequestBuilder| request.query(&[("image", image)]).timeout(api::RETRY_TIMEOUT);
+    let fill = |request: reqwest::RequestBuilder| request.query(&[("image", image)]);
     node.open(Method::GET, "/api/v1/resolve", fill).await
 }
 

@@ -44,7 +44,7 @@ impl Inspect {
         let mut query = Vec::from_iter(lists.into_iter().filter_map(|(name, text)| Some((name, text.clone()?))));
         query.push(("image", self.image.to_string()));
         let found: Inspection = api::run(async {
-            let fill = |request: RequestBuilder| request.query(&query).timeout(api::RETRY_TIMEOUT);
+            let fill = |request: RequestBuilder| request.query(&query);
             Ok(accepted(self.query.node.open(Method::GET, "/api/v1/inspection", fill).await?).await?.json().await?)
         })?;
         self.query.show(&found, |found| {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
-use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Method, Response, StatusCode, Url};
 use serde::{Deserialize, Serialize};
 
 use super::options::{Format, Query};
@@ -13,6 +13,7 @@ use crate::api::account::Profile;
 use crate::client::api::{self, Node};
 use crate::client::password::{UserOption, ask};
 use crate::client::remembered::{Address, Credentials, DockerStore, KnownRegistry, Registries, is_token};
+use crate::terminal::input;
 use crate::terminal::output::{complain, prompt, say, table};
 use crate::values::{password, path, pem, text};
 
@@ -161,7 +162,7 @@ impl LoginCommand {
         let given = self.account.as_ref().and_then(UserOption::password);
         let is_typed = std::io::stdin().is_terminal();
         let password = if self.password_stdin && !is_typed {
-            text::read_stdin()?
+            input::read_stdin()?
         } else if let Some(given) = given {
             given.to_owned()
         } else {
@@ -171,9 +172,8 @@ impl LoginCommand {
                 "there is no terminal to ask for a password: use --password-stdin, with --user NAME or a token from {page}"
             );
             if name.is_empty() {
-                prompt(format_args!("User name, or Enter for a token from {page}:"));
-                std::io::stdin().read_line(&mut name)?;
-                name = name.trim().to_owned();
+                let question = format!("User name, or Enter for a token from {page}:");
+                name = prompt(question, std::io::stdin().lock())?;
             }
             match name.as_str() {
                 "" => ask("Token")?,
@@ -201,8 +201,7 @@ fn stored_for_all(store: &DockerStore, urls: &[Url]) -> anyhow::Result<Option<Cr
 
 /// Asks `/v2/`, as docker does. Nodes of all releases verify a login there.
 async fn probe(node: &Node) -> anyhow::Result<Response> {
-    let response =
-        node.open(Method::GET, "/v2/", |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT)).await?;
+    let response = node.open(Method::GET, "/v2/", |request| request).await?;
     if response.status() == StatusCode::UNAUTHORIZED { Ok(response) } else { api::accepted(response).await }
 }
 
@@ -282,8 +281,7 @@ impl Whoami {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let node = &self.query.node;
         let found = api::run(async {
-            let response =
-                node.open(Method::GET, "/api/v1/account", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+            let response = node.open(Method::GET, "/api/v1/account", |request| request).await?;
             let url = node.url().map(Url::origin).map(|origin| origin.ascii_serialization()).unwrap_or_default();
             Ok(ProfileAt { url, profile: api::accepted(response).await?.json().await? })
         })?;

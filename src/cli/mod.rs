@@ -75,6 +75,7 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcomm
 use crate::client::api;
 use crate::terminal::input::EXIT_USAGE;
 use crate::terminal::output::{self, complain, complain_of};
+use crate::terminal::progress;
 use crate::values::{pem, url};
 
 /// The exit status if there is no answer, so that scripts can tell that from "no". `export` uses 3.
@@ -156,6 +157,22 @@ enum Command {
     Completions(completions::Completions),
 }
 
+impl Command {
+    /// Commands that run until they are stopped show no progress, nor do those that share the terminal with another program.
+    fn shows_progress(&self) -> bool {
+        !matches!(
+            self,
+            Self::Serve(_)
+                | Self::Dev(_)
+                | Self::Watch(_)
+                | Self::Drill(_)
+                | Self::CredentialProvider(_)
+                | Self::Reporter(reporter::ReporterCommand::Run(_))
+                | Self::Scanner(scanner::ScannerCommand::Run(_) | scanner::ScannerCommand::Trivy(_))
+        )
+    }
+}
+
 /// Runs the subcommand that the arguments name.
 pub(crate) fn run() -> ExitCode {
     if let Some(place) = misplaced_secret() {
@@ -179,6 +196,9 @@ pub(crate) fn run() -> ExitCode {
     }
     if wants_json(&arguments) {
         output::reserve_for_json();
+    }
+    if cli.command.shows_progress() {
+        progress::show();
     }
     // Its status 1 is an answer, which a refused login must not give.
     let is_question = matches!(cli.command, Command::Access(_) | Command::Scanner(scanner::ScannerCommand::Wait(_)));
@@ -227,6 +247,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Watch(watch) => watch.run(),
         Command::Completions(completions) => completions.run(Cli::command()),
     };
+    output::end_status_line();
     let done = if changes_documents(&arguments) { done.map_err(api::if_not_admin) } else { done };
     done.unwrap_or_else(|error| {
         complain_of(&error);

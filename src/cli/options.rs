@@ -8,7 +8,7 @@ use reqwest::{Method, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::api::{LIMIT, LONG_TIMEOUT, Node};
+use crate::client::api::Node;
 use crate::client::password::UserOption;
 use crate::terminal::output::{say_answer, say_json};
 use crate::values::{path, url};
@@ -104,9 +104,7 @@ impl Query {
         path: &str,
         text: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<T> {
-        // Changes may take long.
-        let limit = if method == Method::GET { LIMIT } else { LONG_TIMEOUT };
-        let answer = self.node.send(method, path, |request| request.timeout(limit)).await?;
+        let answer = self.node.send(method, path, |request| request).await?;
         let answer = answer
             .json()
             .await

@@ -101,7 +101,7 @@ async fn request<T: DeserializeOwned>(
     path: &str,
     fill: impl Fn(RequestBuilder) -> RequestBuilder,
 ) -> anyhow::Result<Option<T>> {
-    let response = node.open(Method::POST, path, |request| fill(request).timeout(api::RETRY_TIMEOUT)).await?;
+    let response = node.open(Method::POST, path, fill).await?;
     match response.status() {
         status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => Ok(None),
         _ => Ok(Some(api::accepted(response).await?.json().await?)),

@@ -303,10 +303,8 @@ fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {
         "Nothing was deleted, because this needs a confirmation, and there is no terminal to ask in: add --yes to delete {name} \
          with all its images{more}"
     );
-    prompt(format_args!("This deletes {name} with all its images{more}. Type its name to confirm:"));
-    let mut typed = String::new();
-    std::io::stdin().read_line(&mut typed)?;
-    Ok(typed.trim() == name.as_str())
+    let question = format!("This deletes {name} with all its images{more}. Type its name to confirm:");
+    Ok(prompt(question, std::io::stdin().lock())? == name.as_str())
 }
 
 fn deleted(all: &DeletedRepositories) -> String {

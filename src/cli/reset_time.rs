@@ -4,7 +4,6 @@ use reqwest::Method;
 
 use super::options::{Consent, Query};
 use crate::api::time::TimeReset;
-use crate::client::api::LONG_TIMEOUT;
 use crate::terminal::confirm;
 use crate::terminal::output::{complain, time};
 use crate::values::timestamp::{now, rfc3339};
@@ -42,9 +41,8 @@ impl ResetTime {
 
     async fn send(&self, dry_run: bool) -> anyhow::Result<TimeReset> {
         let parameters = [("now", rfc3339(now().as_millis() as u64)), ("dry_run", dry_run.to_string())];
-        let response = self.query.node.send(Method::POST, "/api/v1/cluster/reset-time", |request| {
-            request.query(&parameters).timeout(LONG_TIMEOUT)
-        });
+        let response =
+            self.query.node.send(Method::POST, "/api/v1/cluster/reset-time", |request| request.query(&parameters));
         Ok(response.await?.json().await?)
     }
 }

@@ -15,8 +15,8 @@ use crate::documents::delegation::{has_teams, is_retention};
 use crate::documents::teams::{Paths, Teams};
 use crate::documents::{files, parse_stored};
 use crate::terminal::deletions::{plan, rest, tags_and_scans, why_tags_stay};
+use crate::terminal::input;
 use crate::terminal::output::{complain, counted, progress, say};
-use crate::values::text;
 
 const PLAN: &str = "/api/v1/retention/plan";
 
@@ -94,7 +94,7 @@ impl Plan {
     async fn run(self) -> anyhow::Result<()> {
         let Some(file) = self.file else { return self.query.print(Method::GET, PLAN, plan).await.map(drop) };
         let documents = match file.as_os_str() == "-" {
-            true => parse_stored(&text::read_stdin()?).context("standard input")?,
+            true => parse_stored(&input::read_stdin()?).context("standard input")?,
             false => files::read(&file)?,
         };
         let (mut rules, others): (Vec<_>, Vec<_>) = documents.into_iter().partition(|it| is_retention(&it.name));
@@ -108,7 +108,7 @@ impl Plan {
         }
         rules.iter().flat_map(|rules| &rules.flaw).for_each(|flaw| complain(format_args!("warning: {flaw}")));
         let body = crate::documents::join(rules.into_iter().map(|rules| rules.text));
-        let fill = |request: reqwest::RequestBuilder| request.body(body).timeout(api::RETRY_TIMEOUT);
+        let fill = |request: reqwest::RequestBuilder| request.body(body);
         let response = self.query.node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
         self.query.show(&api::accepted(response).await?.json().await?, preview)
     }
@@ -148,7 +148,7 @@ pub(super) async fn show_deletions(node: &Node, applied: Vec<String>, deleted: &
     let query = Vec::from_iter(deleted.iter().map(|name| ("delete", name.as_str())));
     let body = if applied.is_empty() { "[]".to_owned() } else { crate::documents::join(applied) };
     let found = async {
-        let fill = |request: reqwest::RequestBuilder| request.query(&query).body(body).timeout(api::RETRY_TIMEOUT);
+        let fill = |request: reqwest::RequestBuilder| request.query(&query).body(body);
         let response = node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
         // A refusal that the next request will get as well.
         if response.status().is_client_error() && response.status() != StatusCode::TOO_MANY_REQUESTS {

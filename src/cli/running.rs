@@ -91,7 +91,7 @@ impl RunningCommand {
     async fn list(&self) -> anyhow::Result<RunningImages> {
         let mirrored: Vec<_> = self.mirrored.iter().map(|registry| ("mirrored", registry)).collect();
         let answer = self.query.node.open(Method::GET, "/api/v1/running", |request| {
-            request.query(&mirrored).query(&[("cluster", &self.cluster)]).timeout(api::RETRY_TIMEOUT)
+            request.query(&mirrored).query(&[("cluster", &self.cluster)])
         });
         Ok(api::accepted(answer.await?).await?.json().await?)
     }

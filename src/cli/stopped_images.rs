@@ -51,7 +51,6 @@ pub(super) async fn show_stopped_without(node: &Node, name: &DocumentName, polic
 /// `is_rule`: the change is about which images may run, so that silence would be taken for "nothing stops".
 async fn show_preview(node: &Node, is_rule: bool, fill: impl FnOnce(RequestBuilder) -> RequestBuilder) -> bool {
     let found = async {
-        let fill = |request: RequestBuilder| fill(request.timeout(api::RETRY_TIMEOUT));
         let answer = node.open(Method::POST, "/api/v1/running/preview", fill).await?;
         match answer.status() {
             StatusCode::NOT_FOUND if is_rule => {

@@ -9,8 +9,9 @@ use serde_json::json;
 
 use super::image_names;
 use super::options::Format;
-use crate::api::inspection::{DescribedTag, DescribedTags};
+use crate::api::inspection::{BriefTags, DescribedTag, DescribedTags};
 use crate::client::api::Node;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::image::{ImageName, ShortDigest};
 use crate::terminal::output::{say, say_empty, table};
 use crate::values::version::Version;
@@ -58,8 +59,10 @@ impl List {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let order = self.sort.unwrap_or(if self.long { TagOrder::Pushed } else { TagOrder::Name });
         let repository = image_names::repository(&self.node, &self.repository).await?;
-        let listed = if self.long || order == TagOrder::Pushed {
+        let listed = if self.long {
             self.describe(&repository, order).await
+        } else if order == TagOrder::Pushed {
+            self.name_newest_first(&repository).await
         } else {
             self.name(&repository, order).await
         };
@@ -89,6 +92,21 @@ impl List {
         self.print_names(repository, &tags)
     }
 
+    async fn name_newest_first(&self, repository: &RepositoryName) -> anyhow::Result<()> {
+        let mut next = Some(format!("/api/v1/tags/{repository}?brief=true"));
+        let mut tags = Vec::new();
+        while let Some(path) = next {
+            let (page, after): (BriefTags, _) = self.node.get(&path).await?;
+            tags.extend(page.tags);
+            next = after;
+        }
+        if tags.is_empty() {
+            return self.explain_none(repository);
+        }
+        tags.sort_by(|one, other| other.pushed.cmp(&one.pushed));
+        self.print_names(repository, &Vec::from_iter(tags.into_iter().map(|one| one.tag)))
+    }
+
     fn explain_none(&self, repository: &RepositoryName) -> anyhow::Result<()> {
         let reason = format!(
             "{repository} has no tagged image: its images were pushed or cached by digest, or their tags were deleted. \
@@ -107,8 +125,10 @@ impl List {
     async fn describe(&self, repository: &RepositoryName, order: TagOrder) -> anyhow::Result<()> {
         let mut next = Some(format!("/api/v1/tags/{repository}"));
         let mut tags = Vec::new();
+        let progress = ProgressBar::start("read", Amount::Unknown("tag"));
         while let Some(path) = next {
             let (page, after): (DescribedTags, _) = self.node.get(&path).await?;
+            progress.add(page.tags.len() as u64);
             tags.extend(page.tags);
             next = after;
         }
@@ -119,9 +139,6 @@ impl List {
             TagOrder::Name => {}
             TagOrder::Pushed => tags.sort_by(|one, other| other.pushed.cmp(&one.pushed)),
             TagOrder::Version => tags.sort_by_cached_key(|one| Reverse(Version::of(&one.tag))),
-        }
-        if !self.long {
-            return self.print_names(repository, &Vec::from_iter(tags.into_iter().map(|one| one.tag)));
         }
         self.format.show(&DescribedTags { repository: repository.to_string(), tags }, |all| {
             let mut table = table(["tag", "digest", "size", "pushed", "by", "pulls", "signature", ""]);

@@ -3,7 +3,7 @@
 
 use anyhow::bail;
 use flotilla_raft::{DocumentKind, DocumentName};
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reqwest::{Method, StatusCode};
 
 use crate::api::account::{OwnedTeam, Profile};
 use crate::client::api::{self, Node};
@@ -25,7 +25,7 @@ impl TeamOwner {
     /// # Errors
     /// No node answers.
     pub(super) async fn of(node: &Node) -> anyhow::Result<Option<Self>> {
-        let response = node.open(Method::GET, "/api/v1/account", limited).await?;
+        let response = node.open(Method::GET, "/api/v1/account", |request| request).await?;
         // An anonymous client, or a refusal that the next request will get as well.
         if response.status().is_client_error() {
             return Ok(None);
@@ -49,7 +49,7 @@ impl TeamOwner {
         if self.may_audit {
             return Ok(());
         }
-        let response = node.open(Method::GET, &format!("/api/v1/documents/{name}"), limited).await?;
+        let response = node.open(Method::GET, &format!("/api/v1/documents/{name}"), |request| request).await?;
         if response.status() == StatusCode::FORBIDDEN {
             api::accepted(response).await?;
         }
@@ -139,10 +139,6 @@ pub(super) fn example_rule(team: &OwnedTeam, who: &str) -> String {
 
 fn example_pattern(team: &OwnedTeam) -> String {
     format!("{}/**", team.paths.first().unwrap_or(&team.name))
-}
-
-fn limited(request: RequestBuilder) -> RequestBuilder {
-    request.timeout(api::RETRY_TIMEOUT)
 }
 
 #[cfg(test)]

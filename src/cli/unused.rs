@@ -5,7 +5,6 @@ use bytesize::ByteSize;
 use reqwest::Method;
 
 use super::options::Query;
-use crate::client::api::LONG_TIMEOUT;
 use crate::registry::image::ShortDigest;
 use crate::registry::maintenance::{UnusedImages, UnusedList};
 use crate::terminal::output::{counted, say_empty, say_json, table};
@@ -18,8 +17,7 @@ pub(super) async fn print(query: &Query, pattern: Option<&str>) -> anyhow::Resul
     let pattern = pattern.unwrap_or("**");
     let parameters = form_urlencoded::Serializer::new(String::new()).append_pair("repository", pattern).finish();
     let path = format!("/api/v1/unused-images?{parameters}");
-    let response = query.node.send(Method::GET, &path, |request| request.timeout(LONG_TIMEOUT)).await;
-    let response = response?;
+    let response = query.node.send(Method::GET, &path, |request| request).await?;
     let found: UnusedImages = response.json().await.context("cannot parse the response")?;
 
     let Some(list) = &found.unused else {

@@ -1,7 +1,6 @@
 //! `flotilla watch`: prints every change to tags and manifests as it happens.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
@@ -11,9 +10,6 @@ use reqwest::Method;
 use crate::client::api::{self, Failure, Node};
 use crate::events::watch::event::Event;
 use crate::terminal::output::{complain, output_closed, say_json};
-
-/// A node sends something at least every 15 seconds. After this time without data, the connection is considered lost.
-const SILENCE: Duration = Duration::from_secs(45);
 
 /// The maximum size of an event, in bytes.
 const EVENT_MAX: usize = 1 << 20;
@@ -90,10 +86,8 @@ impl Watch {
         let mut chunks = answer.bytes_stream();
         let mut text = Vec::new();
         let lost = |error: &str| Failure::Temporary(anyhow::anyhow!("{error}"));
-        while let Some(chunk) =
-            tokio::time::timeout(SILENCE, chunks.next()).await.map_err(|_| lost("the node stopped sending"))?
-        {
-            text.extend_from_slice(&chunk.map_err(|_| lost("the node closed the connection"))?);
+        while let Some(chunk) = chunks.next().await {
+            text.extend_from_slice(&chunk.map_err(|_| lost("the connection to the node was lost"))?);
             while let Some(end) = text.windows(2).position(|pair| pair == b"\n\n") {
                 let event: Vec<u8> = text.drain(..end + 2).collect();
                 self.print(&String::from_utf8_lossy(&event)).map_err(Failure::Final)?;

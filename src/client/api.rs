@@ -4,6 +4,7 @@ mod failure;
 mod local;
 mod sent_login;
 mod stored;
+mod waiting;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -32,17 +33,12 @@ use crate::terminal::output::complain;
 use crate::values::pem::{self, Pem};
 use crate::values::timestamp::now;
 use failure::UnusableSecret;
+use waiting::WaitError;
 
 pub(crate) use failure::{
     Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, if_not_admin, refusal, succeeded, with_retries,
 };
 pub(crate) use local::{CONFIG_FILE, ConfiguredNode};
-
-/// Time limit for requests that only read.
-pub(crate) const LIMIT: Duration = Duration::from_secs(15);
-
-/// Time limit for requests that change something.
-pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Time limit for connecting, and for the startup probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -168,8 +164,8 @@ impl Node {
         }
     }
 
-    /// Sends a request to the first node that answers. `path` includes the query. There is no time limit for the
-    /// response.
+    /// Sends a request to the first node that answers. `path` includes the query. Unless `fill` sets a time limit, this
+    /// waits for as long as the node makes progress, and shows that.
     pub(crate) async fn open(
         &self,
         method: Method,
@@ -339,7 +335,10 @@ impl Node {
     /// Sends a request for the first node to each node until one answers. A request with a stream as its body can only
     /// be sent once.
     async fn try_each(&self, request: Request) -> anyhow::Result<Response> {
-        let is_read = request.method() == Method::GET;
+        let method = request.method().clone();
+        let is_read = method == Method::GET;
+        // Callers with their own limit also repeat a request by themselves.
+        let explains_loss = !method.is_safe() && !waiting::has_own_limit(&request);
         let first = self.urls().first().context("--url is empty")?;
         let path = request.url().path().trim_start_matches(first.path().trim_end_matches('/'));
         let path = request.url().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
@@ -347,6 +346,7 @@ impl Node {
         let mut unready = None;
         let mut stale = None;
         let mut is_listening = false;
+        let mut was_working = false;
         let is_proof =
             request.headers().get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer"));
         let mut request = Some(request);
@@ -364,7 +364,7 @@ impl Node {
             let Some(mut attempt) = copy.or_else(|| request.take()) else { break };
             *attempt.url_mut() = joined(url, &path)?;
             attempt.headers_mut().extend(self.stored_authorization(url).map(|login| (AUTHORIZATION, login)));
-            match self.client(url)?.execute(attempt).await {
+            match waiting::exchange(&self.client(url)?, attempt).await {
                 Ok(answer) if answer.headers().contains_key(FLOTILLA_NOT_READY) => unready = Some(answer),
                 Ok(answer) if is_read && answer.headers().get_all(WARNING).iter().any(|text| text == STALE_WARNING) => {
                     stale.get_or_insert((number, answer));
@@ -380,10 +380,15 @@ impl Node {
                 }
                 Err(error) => {
                     silent.push(format!("{} ({})", url.as_str().trim_end_matches('/'), self.cause(url, &error)));
-                    is_listening |= ConnectionFailure::of(&error).is_from_a_server();
+                    is_listening |= error.is_from_another_server();
+                    was_working |= error.has_begun();
                     // Changes are only sent again if they did not reach a node.
-                    if !is_read && !error.is_connect() && ConnectionFailure::of(&error) != ConnectionFailure::NotHttp {
+                    if !is_read && error.may_have_arrived() {
                         self.learned.answered.store((number + 1) % self.urls().len(), Ordering::Relaxed);
+                        if explains_loss && !is_listening {
+                            let outlook = error.outlook(&method, &path);
+                            bail!(NoAnswer(format!("No answer from {}. {outlook}", silent.join(" or "))));
+                        }
                         unready = None;
                         break;
                     }
@@ -399,18 +404,26 @@ impl Node {
         if let Some(answer) = unready {
             return Ok(answer);
         }
-        let advice = match (is_listening || self.has_no_defaults, self.urls.is_empty() && self.chosen().is_some()) {
-            (true, _) => "",
-            (false, true) => ". This is the registry of `flotilla login`; --url specifies another node",
-            (false, false) if self.local().is_some() => ". Start the node on this machine, or name another with --url",
-            (false, false) => ". Use --url or FLOTILLA_URL to specify a running node, or run `flotilla login URL`",
-        };
+        let advice =
+            if is_listening || was_working || self.has_no_defaults { "" } else { self.advice_without_answer() };
         let outcome = if is_listening { "Cannot connect to" } else { "No answer from" };
         bail!(NoAnswer(format!("{outcome} {}{advice}", silent.join(" or "))))
     }
 
+    /// How to reach a node that runs, as a sentence to append.
+    fn advice_without_answer(&self) -> &'static str {
+        if self.urls.is_empty() && self.chosen().is_some() {
+            ". This is the registry of `flotilla login`; --url specifies another node"
+        } else if self.local().is_some() {
+            ". Start the node on this machine, or name another with --url"
+        } else {
+            ". Use --url or FLOTILLA_URL to specify a running node, or run `flotilla login URL`"
+        }
+    }
+
     /// Why a request to this URL failed. The advice for an unknown certificate depends on the authority that was used.
-    fn cause(&self, url: &Url, error: &reqwest::Error) -> String {
+    fn cause(&self, url: &Url, error: &WaitError) -> String {
+        let WaitError::Request(error) = error else { return error.to_string() };
         let failure = ConnectionFailure::of(error);
         let authority = match (&self.node_ca, self.secret_file()) {
             _ if failure != ConnectionFailure::UnknownAuthority => return cause(error),
@@ -456,7 +469,7 @@ impl Node {
         path: &str,
         fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> anyhow::Result<Response> {
-        let request = fill(self.new_request(method, path)?.timeout(LIMIT));
+        let request = fill(self.new_request(method, path)?);
         accepted(self.open_request(request).await?).await
     }
 
@@ -470,7 +483,7 @@ impl Node {
 
     /// Like [`Self::get`], but tells whether a repeated request may succeed.
     pub(crate) async fn page<T: DeserializeOwned>(&self, path: &str) -> Result<(T, Option<String>), Failure> {
-        let answer = self.open(Method::GET, path, |request| request.timeout(LIMIT)).await;
+        let answer = self.open(Method::GET, path, |request| request).await;
         let answer = succeeded(answer.map_err(Failure::Temporary)?).await?;
         let next = answer.headers().get("link").and_then(|link| link.to_str().ok()).and_then(next_of);
         let bytes = answer.bytes().await.map_err(|error| Failure::Temporary(error.without_url().into()))?;

@@ -1,23 +1,57 @@
 //! Reads the documents of a registry.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use flotilla_raft::DocumentName;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::{Method, RequestBuilder};
 
 use super::api::Node;
-use crate::api::documents::{ChangedDocument, DocumentVersions};
+use crate::api::documents::{ChangedDocument, DocumentVersions, ListedVersion};
 use crate::terminal::output::complain;
 
-/// How many documents are fetched at a time.
-const FETCHES_MAX: usize = 16;
+/// The most documents that a request names, because proxies limit the length of a URL. For more, it names their kinds.
+const NAMED_MAX: usize = 20;
+
+/// Lists documents with their texts: at a revision, or now. `only` has kinds and names, and is empty for all.
+pub(crate) async fn list_with_texts(
+    node: &Node,
+    only: impl IntoIterator<Item = &str>,
+    revision: Option<u64>,
+) -> anyhow::Result<DocumentVersions> {
+    let only = BTreeSet::from_iter(only);
+    let query = form_urlencoded::Serializer::new(String::new())
+        .append_pair("texts", "true")
+        .extend_pairs(revision.map(|revision| ("revision", revision.to_string())))
+        .extend_pairs(only.iter().map(|only| ("only", only)))
+        .finish();
+    let (mut all, mut next): (DocumentVersions, _) = node.get(&format!("/api/v1/documents?{query}")).await?;
+    while let Some(path) = next {
+        let (page, after): (DocumentVersions, _) = node.get(&path).await?;
+        all.versions.extend(page.versions);
+        next = after;
+    }
+    // A node ignores a parameter that it does not know.
+    let is_named = |name: &DocumentName| only.contains(name.kind_text()) || only.contains(name.as_str());
+    all.versions.retain(|version| only.is_empty() || is_named(&version.document));
+    Ok(all)
+}
+
+/// Takes the text out of an entry of the list at `revision`. If it has none, asking for it gets the node's refusal.
+pub(crate) async fn take_text(node: &Node, version: &mut ListedVersion, revision: u64) -> anyhow::Result<String> {
+    match version.text.take() {
+        Some(text) => Ok(text),
+        None => text_at(node, &version.document, revision).await,
+    }
+}
 
 /// Gets the text of one document, of all documents of a kind, or of all documents: at a revision, or now.
 pub(crate) async fn texts(node: &Node, what: Option<&str>, revision: Option<u64>) -> anyhow::Result<Vec<String>> {
-    let at = revision.map_or_else(String::new, |revision| format!("?revision={revision}"));
-    let (DocumentVersions { revision, versions }, _) = node.get(&format!("/api/v1/documents{at}")).await?;
-    let mut names = Vec::from_iter(versions.into_iter().map(|version| version.document));
-    names.retain(|name| what.is_none_or(|what| what == name.kind_text() || what == name.as_str()));
-    Ok(Vec::from_iter(texts_at(node, names, revision).await?.into_iter().map(|(_, text)| text)))
+    let DocumentVersions { revision, versions } = list_with_texts(node, what, revision).await?;
+    let mut texts = Vec::new();
+    for mut version in versions {
+        texts.push(take_text(node, &mut version, revision).await?);
+    }
+    Ok(texts)
 }
 
 /// Gets the texts of some documents at a revision, in the same order. With teams, there may be thousands.
@@ -26,11 +60,21 @@ pub(crate) async fn texts_at(
     names: Vec<DocumentName>,
     revision: u64,
 ) -> anyhow::Result<Vec<(DocumentName, String)>> {
-    let fetches = stream::iter(names).map(|name| async move {
-        let text = text_at(node, &name, revision).await?;
-        anyhow::Ok((name, text))
-    });
-    fetches.buffered(FETCHES_MAX).try_collect().await
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let only = names.iter().map(if names.len() > NAMED_MAX { DocumentName::kind_text } else { DocumentName::as_str });
+    let listed = list_with_texts(node, only, Some(revision)).await?.versions;
+    let mut listed = BTreeMap::from_iter(listed.into_iter().map(|version| (version.document, version.text)));
+    let mut texts = Vec::new();
+    for name in names {
+        let text = match listed.remove(&name).flatten() {
+            Some(text) => text,
+            None => text_at(node, &name, revision).await?,
+        };
+        texts.push((name, text));
+    }
+    Ok(texts)
 }
 
 /// Gets the text of a document at a revision.

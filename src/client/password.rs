@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, ensure};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
+use crate::terminal::output::without_status_line;
 use crate::values::{password, text};
 
 /// `NAME:PASSWORD`, or a name whose password is asked for. No message repeats it, because a name alone may be a token.
@@ -85,7 +86,9 @@ pub(crate) fn ask(prompt: &str) -> anyhow::Result<String> {
     hidden.local_modes = (before.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
     tcsetattr(&terminal, OptionalActions::Now, &hidden)?;
     let mut line = String::new();
-    let read = write!(terminal, "{prompt}: ").and_then(|()| BufReader::new(&terminal).read_line(&mut line));
+    let read = without_status_line(|| {
+        write!(terminal, "{prompt}: ").and_then(|()| BufReader::new(&terminal).read_line(&mut line))
+    });
     tcsetattr(&terminal, OptionalActions::Now, &before)?;
     ensure!(read? > 0, "no password was typed");
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())

@@ -18,6 +18,7 @@ pub(crate) mod memory;
 pub(crate) mod mirror;
 pub(crate) mod operations;
 mod origin;
+pub(crate) mod progress;
 mod read_ahead;
 pub(crate) mod readiness;
 pub(crate) mod record;

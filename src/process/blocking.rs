@@ -4,7 +4,7 @@ use std::any::Any;
 
 use flotilla_storage::StorageError;
 
-use crate::process::request_id;
+use crate::process::{progress, request_id};
 
 /// Runs `work` on the blocking pool.
 ///
@@ -32,7 +32,8 @@ impl BlockingWork {
     }
 
     async fn run(self) -> Result<BlockingOutput, StorageError> {
-        let done = tokio::task::spawn_blocking(request_id::keep_in_thread(self.0)).await;
+        let work = request_id::keep_in_thread(progress::keep_in_thread(self.0));
+        let done = tokio::task::spawn_blocking(work).await;
         done.map_err(|error| if error.is_panic() { StorageError::Panicked } else { StorageError::Closed })
     }
 }

@@ -11,5 +11,6 @@ pub(crate) mod name_service;
 pub(crate) mod outgoing;
 pub(crate) mod platform;
 pub(crate) mod problems;
+pub(crate) mod progress;
 pub(crate) mod request_id;
 pub(crate) mod signals;

@@ -25,6 +25,7 @@ use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::guard::{contain, guard};
 use crate::http::handshake::ClientHandshakes;
+use crate::http::progress::report_progress;
 use crate::http::route::Route;
 use crate::http::socket::Socket as ClientSocket;
 use crate::node::Node;
@@ -182,6 +183,7 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             .app_data(node.blocked_blobs.clone())
             .wrap(from_fn(guard))
             .wrap(from_fn(pages::finish))
+            .wrap(from_fn(report_progress))
             // `/v2` comes first, because all other routes are compared with the path one by one.
             .service(web::scope("/v2").default_service(web::to(distribution)))
             .configure(api::configure)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flotilla_storage::Digest;
 
-use super::output::complain;
+use super::output::{complain, without_status_line};
 use crate::documents::image_reference::without_scheme;
 use crate::process::config::{Flags, Loaded};
 use crate::values;
@@ -16,6 +16,11 @@ pub(crate) const EXIT_USAGE: u8 = 2;
 
 /// Exit status for a result that lacks something, although the command has done all that it could.
 const EXIT_INCOMPLETE: u8 = 3;
+
+/// Reads standard input to its end. Meanwhile, a person or the program before the pipe may use the terminal.
+pub(crate) fn read_stdin() -> anyhow::Result<String> {
+    without_status_line(values::text::read_stdin)
+}
 
 /// The exit status of a command that has printed a result.
 pub(crate) fn success_if_complete(is_complete: bool) -> ExitCode {

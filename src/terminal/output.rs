@@ -1,13 +1,16 @@
 //! What commands print: lines, tables and errors. No other file prints, so that all foreign text is [`escape`]d.
 
 use std::fmt::{self, Display};
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{BufRead, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use comfy_table::presets;
 use parking_lot::Mutex;
+use rustix::fs::FileType;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::Interest;
@@ -19,11 +22,34 @@ use crate::values::{escape, timestamp};
 /// Whether standard output is reserved for JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
-/// Whether the last line of the terminal is a status line, which must be erased before anything is printed.
-static HAS_STATUS_LINE: Mutex<bool> = Mutex::new(false);
+static STATUS_LINE: LazyLock<Mutex<StatusLine>> =
+    LazyLock::new(|| Mutex::new(StatusLine { is_shown: false, is_suspended: false, last_output: Instant::now() }));
+
+/// Whether standard output is a file. Other output may reach the terminal, also through a pipe.
+static IS_OUTPUT_TO_FILE: LazyLock<bool> = LazyLock::new(|| {
+    rustix::fs::fstat(std::io::stdout())
+        .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
+});
 
 /// Returns to the beginning of the line, and erases it.
 const ERASE_LINE: &str = "\r\x1b[K";
+
+/// The last line of the terminal, which shows the progress.
+struct StatusLine {
+    /// If so, it must be erased before anything is printed.
+    is_shown: bool,
+    /// Whether something else uses the terminal.
+    is_suspended: bool,
+    last_output: Instant,
+}
+
+impl StatusLine {
+    fn erase(&mut self) {
+        if std::mem::take(&mut self.is_shown) {
+            let _ = write!(std::io::stderr(), "{ERASE_LINE}");
+        }
+    }
+}
 
 /// From now on, standard output only gets JSON. All text for people goes to standard error.
 pub(crate) fn reserve_for_json() {
@@ -124,7 +150,8 @@ fn write_out(text: &str) {
 /// A closed pipe is ignored, and the command continues. If the text cannot be written for another reason, such as a full
 /// disk, the process exits, because incomplete output must not look complete.
 fn write_stdout(text: &str) {
-    let written = above_status_line(|| writeln!(std::io::stdout(), "{text}").and_then(|()| std::io::stdout().flush()));
+    let write = || writeln!(std::io::stdout(), "{text}").and_then(|()| std::io::stdout().flush());
+    let written = if *IS_OUTPUT_TO_FILE { write() } else { above_status_line(write) };
     if let Err(error) = written
         && error.kind() != std::io::ErrorKind::BrokenPipe
     {
@@ -179,30 +206,61 @@ fn write_stderr(text: &str) {
 }
 
 /// How many columns a status line may have; `None` unless standard error is a terminal that can redraw one.
-pub(crate) fn status_line_width() -> Option<usize> {
+pub(super) fn status_line_width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(std::io::stderr()).ok()?;
     // A terminal without a window has no size. The last column would wrap the line.
     let width = if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) } - 1;
     std::env::var_os("TERM").is_none_or(|name| name != "dumb").then_some(width)
 }
 
-/// Replaces the status line at the bottom of the terminal. Any other output erases it.
-pub(crate) fn show_status_line(line: &str) {
-    let mut is_shown = HAS_STATUS_LINE.lock();
-    let _ = std::io::stderr().write_all(format!("{ERASE_LINE}{}", escape::line(line)).as_bytes());
-    *is_shown = true;
+/// Replaces the status line at the bottom of the terminal. An empty line erases it, and so does any other output.
+pub(super) fn show_status_line(line: &str) {
+    let mut status = STATUS_LINE.lock();
+    if line.is_empty() {
+        status.erase();
+    } else if !status.is_suspended {
+        let _ = std::io::stderr().write_all(format!("{ERASE_LINE}{}", escape::line(line)).as_bytes());
+        status.is_shown = true;
+    }
+}
+
+/// For how long nothing but the status line has been printed.
+pub(super) fn time_without_output() -> Duration {
+    STATUS_LINE.lock().last_output.elapsed()
 }
 
 /// Erases the status line, if there is one, and keeps it away during `write`.
-pub(crate) fn above_status_line<T>(write: impl FnOnce() -> T) -> T {
-    let mut is_shown = HAS_STATUS_LINE.lock();
-    if std::mem::take(&mut *is_shown) {
-        let _ = write!(std::io::stderr(), "{ERASE_LINE}");
-    }
-    write()
+fn above_status_line<T>(write: impl FnOnce() -> T) -> T {
+    let mut status = STATUS_LINE.lock();
+    status.erase();
+    let written = write();
+    status.last_output = Instant::now();
+    written
 }
 
-/// Prints a question to standard error, and leaves the cursor after it.
-pub(crate) fn prompt(question: impl Display) {
-    let _ = write!(std::io::stderr(), "{} ", escape::line(&question.to_string()));
+/// Erases the status line for good.
+pub(crate) fn end_status_line() {
+    let mut status = STATUS_LINE.lock();
+    status.erase();
+    status.is_suspended = true;
+}
+
+/// Leaves the terminal to `work`, which waits for a person or runs another program.
+pub(crate) fn without_status_line<T>(work: impl FnOnce() -> T) -> T {
+    end_status_line();
+    let result = work();
+    let mut status = STATUS_LINE.lock();
+    status.is_suspended = false;
+    status.last_output = Instant::now();
+    result
+}
+
+/// Prints a question to standard error, and reads one line as its answer.
+pub(crate) fn prompt(question: impl Display, mut keyboard: impl BufRead) -> std::io::Result<String> {
+    without_status_line(|| {
+        let _ = write!(std::io::stderr(), "{} ", escape::line(&question.to_string()));
+        let mut typed = String::new();
+        keyboard.read_line(&mut typed)?;
+        Ok(typed.trim().to_owned())
+    })
 }

@@ -71,6 +71,7 @@ mod placement;
 mod probes;
 mod problems;
 mod production;
+mod progress;
 mod pulls;
 mod questions;
 mod recovery;

@@ -118,6 +118,18 @@ impl Registry {
         Ok(is_found)
     }
 
+    /// The number of the tags, manifests and blobs of a repository. Walks all of them.
+    pub fn count_content(&self, repository: &RepositoryName) -> Result<u64, StorageError> {
+        let mut count = 0;
+        for prefix in [keys::tags(repository), keys::manifests(repository), keys::links(repository)] {
+            self.each_row(&prefix, |_, _| {
+                count += 1;
+                Ok(())
+            })?;
+        }
+        Ok(count)
+    }
+
     /// How many bytes count towards a quota.
     pub fn used_bytes(&self, quota: &Quota) -> Result<u64, StorageError> {
         self.used_bytes_after(quota, 0)

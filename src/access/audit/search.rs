@@ -13,6 +13,7 @@ use super::paging::{AuditPage, NewestRecords};
 use super::pruning::files;
 use super::record::time_in;
 use super::writer::Log;
+use crate::process::progress::{Amount, Progress, ProgressBar};
 use crate::values::timestamp::rfc3339;
 
 /// How long a search waits for others.
@@ -86,7 +87,13 @@ impl Log {
         let mut index = self.0.searching.try_lock_for(SEARCH_WAIT).ok_or(SearchError::Busy)?;
         let digests: HashSet<&str> = wanted.digests.iter().map(|digest| abbreviated(digest)).collect();
         let mut oldest_seen: Option<String> = None;
-        for (modified, path) in files(&self.0.dir)?.into_iter().rev() {
+        let files = files(&self.0.dir)?;
+        let progress = ProgressBar::empty();
+        // The size of the log would tell an owner about the requests of others.
+        if wanted.scope.is_none() {
+            progress.set(Some(Progress::new("searched", 0, Amount::Count(files.len() as u64, "file"))));
+        }
+        for (modified, path) in files.into_iter().rev() {
             // The records and the file system must agree that the rest is too old, because a clock may have jumped.
             let begins_at = newest.begins_at().max(wanted.since.as_str());
             if oldest_seen.as_deref().is_some_and(|time| time < begins_at) && *latest_time(modified) < *begins_at {
@@ -117,6 +124,7 @@ impl Log {
                     }
                 }
             }
+            progress.add(1);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ pub(crate) mod declared;
 pub(crate) mod editing;
 mod file_warnings;
 mod idle;
+mod listing;
 pub(super) mod owners;
 mod preview;
 mod sync;
@@ -58,7 +59,7 @@ const REPLICAS_WITHIN: Duration = Duration::from_secs(4);
 /// Registers the routes.
 pub(crate) fn configure(routes: &mut impl Routes) {
     routes
-        .service(list_documents)
+        .service(listing::list_documents)
         .service(put_documents)
         .service(preview::preview_documents)
         .service(sync::sync_documents)
@@ -78,7 +79,7 @@ pub(crate) struct DocumentVersions {
     pub(crate) versions: Vec<ListedVersion>,
 }
 
-/// A version of a document, without its text.
+/// A version of a document.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ListedVersion {
@@ -93,6 +94,12 @@ pub(crate) struct ListedVersion {
     pub(crate) actor: String,
     /// Whether the document was deleted at this revision.
     pub(crate) deleted: bool,
+    /// The document as it was written. Only in a list with `texts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) text: Option<String>,
+    /// In a list with `texts`: true for an account that the client may not read, and missing otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) withheld: bool,
 }
 
 /// The results of a change to documents.
@@ -196,28 +203,6 @@ impl DocumentResult {
 pub(crate) struct DocumentRollback {
     /// A revision at which the version was active.
     pub(crate) revision: u64,
-}
-
-/// Lists the active documents, by name. Owners without the permission `audit` get those of their teams.
-#[cfg_attr(test, utoipa::path(
-    params(("revision" = Option<u64>, Query, description = "List the documents that were active at this revision")),
-    responses((status = 200, body = DocumentVersions)),
-))]
-#[get("/api/v1/documents")]
-async fn list_documents(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let freshness = node.catch_up().await?;
-    let registry = node.consensus.registry().clone();
-    let revision = wanted_revision(&node, &request).await?;
-    let mut versions = blocking_http(move || {
-        let names = registry.document_names()?.into_iter();
-        let in_force = names.map(|name| Ok(registry.document_at(&name, revision)?.map(|found| listed(name, found))));
-        in_force.filter_map(Result::transpose).collect::<Result<Vec<_>, StorageError>>()
-    })
-    .await?;
-    if let Some(teams) = client(&request)?.confined_to(Permission::Audit) {
-        versions = owners::listed(&node, &teams, versions).await?;
-    }
-    Ok(at_revision(revision, freshness, &DocumentVersions { revision, versions }))
 }
 
 /// Applies one or more documents: all of them or none. Other documents do not change. Passwords and tokens that have been revoked are
@@ -582,7 +567,15 @@ fn name(path: web::Path<(String, String)>) -> Result<DocumentName, HttpError> {
 
 fn listed(document: DocumentName, (revision, version): (u64, DocumentVersion)) -> ListedVersion {
     let DocumentVersion { text, time_ms, actor, .. } = version;
-    ListedVersion { document, revision, time: rfc3339(time_ms), actor, deleted: text.is_none() }
+    ListedVersion {
+        document,
+        revision,
+        time: rfc3339(time_ms),
+        actor,
+        deleted: text.is_none(),
+        text: None,
+        withheld: false,
+    }
 }
 
 pub(super) fn unknown(name: &DocumentName) -> HttpError {

@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::plan::{PromotionPlan, PromotionRoute};
 use crate::http::error::HttpError;
 use crate::node::Node;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::oci::content;
 use crate::registry::oci::manifests::{self, ManifestOrigin};
 
@@ -24,8 +25,9 @@ pub(super) async fn copy(node: &Node, plan: &PromotionPlan) -> Result<(), HttpEr
     // All blobs first: a quota refuses one of them, and then no manifest is left behind.
     let named = |record: &ManifestRecord| [&record.blobs, &record.either, &record.mentions].map(Clone::clone).concat();
     let blobs = BTreeSet::from_iter(plan.manifests.iter().flat_map(|(_, record)| named(record)));
+    let progress = ProgressBar::start("added", Amount::Count((blobs.len() + plan.manifests.len()) as u64, "part"));
     let added = stream::iter(blobs).map(|blob| add_blob(node, &plan.route, blob));
-    added.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    added.buffer_unordered(AT_ONCE).inspect(|_| progress.add(1)).try_collect::<()>().await?;
     for (digest, record) in &plan.manifests {
         // An image without a tag may be about to be collected. Storing it again prevents that.
         if plan.parts.contains(digest) || target.manifest(digest)?.is_none() {
@@ -35,6 +37,7 @@ pub(super) async fn copy(node: &Node, plan: &PromotionPlan) -> Result<(), HttpEr
             manifests::store(&node.oci, target.name(), None, *digest, media_type, bytes, ManifestOrigin::Registry)
                 .await?;
         }
+        progress.add(1);
     }
     Ok(())
 }

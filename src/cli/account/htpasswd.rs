@@ -15,6 +15,7 @@ use crate::cli::teams::TeamOwner;
 use crate::client::documents::tell_warnings;
 use crate::documents::account::{User, is_bcrypt, is_name, user_name};
 use crate::documents::join;
+use crate::terminal::input;
 use crate::terminal::output::complain;
 use crate::values::{path, text};
 
@@ -49,7 +50,7 @@ pub(in crate::cli) struct Import {
 impl Import {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let Self { file, groups, revive_secrets, dry_run, query } = self;
-        let text = if file.as_os_str() == "-" { text::read_stdin()? } else { text::read(&file)? };
+        let text = if file.as_os_str() == "-" { input::read_stdin()? } else { text::read(&file)? };
         let (users, flaws) = parse(&text, &groups);
         flaws.iter().for_each(complain);
         ensure!(flaws.is_empty(), "no user was created: correct or remove these lines, and run this again");

@@ -57,8 +57,7 @@ async fn revoke_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
     let node = &query.node;
     let user = Actor::parse(&profile.name).user();
     let name = user.unwrap_or(&profile.name);
-    let response =
-        node.open(Method::POST, "/api/v1/account/revoke", |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+    let response = node.open(Method::POST, "/api/v1/account/revoke", |request| request).await?;
     let done: OwnRevocation = api::accepted(response).await?.json().await?;
     query.show(&done, |_| format!("revoked all tokens and sessions of {name}"))?;
     tell_unconfirmed(&done.unconfirmed, "them");

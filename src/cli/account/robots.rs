@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::{Actor, DocumentKind};
-use reqwest::{Method, StatusCode};
 use serde_json::json;
 
 use super::{AccountExists, GroupChange, create, current, name, replace, show_groups};
@@ -16,7 +15,7 @@ use crate::cli::options::{NoQuestion, Query};
 use crate::cli::preview::{tell_effects, tell_notes};
 use crate::cli::teams::{self, TeamOwner};
 use crate::client::api::{self, Node, if_not_admin};
-use crate::client::documents::{tell_warnings, text_at};
+use crate::client::documents::{list_with_texts, take_text, tell_warnings, text_at};
 use crate::documents::access::AccessRules;
 use crate::documents::account::{Robot, RobotToken};
 use crate::terminal::output::{complain, progress, say_empty, table, time};
@@ -318,15 +317,15 @@ async fn list_robots(query: &Query) -> anyhow::Result<()> {
 
 /// All robots, or for an owner those of their teams.
 async fn readable_robots(node: &Node) -> anyhow::Result<Vec<Robot>> {
-    let (DocumentVersions { revision, versions }, _) = node.get("/api/v1/documents").await?;
+    let DocumentVersions { revision, mut versions } =
+        list_with_texts(node, [DocumentKind::Robot.as_str()], None).await?;
+    // An owner with the permission `audit` gets the names of all robots, but only the texts of their own.
+    if versions.iter().any(|version| version.withheld) && TeamOwner::of(node).await?.is_some() {
+        versions.retain(|version| !version.withheld);
+    }
     let mut robots = Vec::new();
-    for version in versions.iter().filter(|version| version.document.kind() == DocumentKind::Robot) {
-        let path = format!("/api/v1/documents/{}?revision={revision}", version.document);
-        let response = node.open(Method::GET, &path, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
-        // An owner with the permission `audit` gets the names of all robots, but only the texts of their own.
-        if response.status() != StatusCode::NOT_FOUND {
-            robots.push(Robot::parse(&api::accepted(response).await?.text().await?)?);
-        }
+    for version in &mut versions {
+        robots.push(Robot::parse(&take_text(node, version, revision).await?)?);
     }
     Ok(robots)
 }

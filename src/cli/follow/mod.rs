@@ -12,6 +12,7 @@ use reqwest::Method;
 use super::options::{Consent, NoQuestion, Query};
 use crate::api::follows::FollowList;
 use crate::client::api::{self, Failure};
+use crate::process::progress::{Amount, Progress, ProgressBar};
 use crate::registry::other_clusters::ReportingClusters;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
 use crate::terminal::confirm;
@@ -166,6 +167,8 @@ impl WaitForRevision {
     async fn run(mut self) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut has_warned = false;
+        let progress = ProgressBar::empty();
+        let mut total_bytes = 0;
         loop {
             let reason = match self.look().await {
                 Ok(status) if status.revision.is_some_and(|at| self.revision.is_some_and(|wanted| at >= wanted)) => {
@@ -175,6 +178,11 @@ impl WaitForRevision {
                     bail!("This site takes pushes itself, and does not follow {name}")
                 }
                 Ok(status) => {
+                    total_bytes = status.lag_bytes.max(total_bytes);
+                    if total_bytes > 0 {
+                        let done_bytes = total_bytes - status.lag_bytes;
+                        progress.set(Some(Progress::new("copied", done_bytes, Amount::Bytes(total_bytes))));
+                    }
                     let [name, state, revision, lag, error] = status.cells();
                     if status.state == FollowState::Stopped && !has_warned {
                         complain(format_args!("{name} has stopped: {error}. Still waiting; see `flotilla status`"));
@@ -254,12 +262,7 @@ impl Resume {
         }
         let mut shown = String::new();
         if !self.consent.yes {
-            let found = query
-                .node
-                .send(Method::POST, &path(true), |request| request.timeout(api::LONG_TIMEOUT))
-                .await?
-                .json()
-                .await?;
+            let found = query.node.send(Method::POST, &path(true), |request| request).await?.json().await?;
             say_answer(&found, false, plan)?;
             confirm::require("Follow the other site?", "Nothing was changed").await?;
             shown = losses(&found);

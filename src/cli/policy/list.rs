@@ -2,18 +2,16 @@
 
 use flotilla_raft::DocumentKind;
 
-use crate::api::documents::DocumentVersions;
 use crate::cli::kinds;
 use crate::cli::options::Query;
 use crate::cli::teams::TeamOwner;
-use crate::client::documents::text_at;
+use crate::client::documents::{list_with_texts, take_text};
 use crate::documents::policy::Policy;
 use crate::terminal::output::{say_empty, table};
 
 /// Prints the policies. The JSON is that of `flotilla history --kind policy`.
 pub(super) async fn print(query: &Query) -> anyhow::Result<()> {
-    let (mut found, _): (DocumentVersions, _) = query.node.get("/api/v1/documents").await?;
-    found.versions.retain(|version| version.document.kind() == DocumentKind::Policy);
+    let mut found = list_with_texts(&query.node, [DocumentKind::Policy.as_str()], None).await?;
     if found.versions.is_empty() {
         let reason = match TeamOwner::with_short_list(&query.node).await? {
             Some(owner) => owner.absence(Some(DocumentKind::Policy))?,
@@ -23,8 +21,8 @@ pub(super) async fn print(query: &Query) -> anyhow::Result<()> {
     }
 
     let mut table = table(["name", "mode", "revision", "since"]);
-    for version in &found.versions {
-        let text = text_at(&query.node, &version.document, found.revision).await?;
+    for version in &mut found.versions {
+        let text = take_text(&query.node, version, found.revision).await?;
         let mode = match Policy::parse(&text, version.revision) {
             Ok(policy) => policy.mode.to_string(),
             Err(error) => format!("not understood: {error}"),

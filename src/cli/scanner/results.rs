@@ -57,9 +57,7 @@ impl WaitForScan {
 
     async fn ask(&self, image: &str) -> anyhow::Result<ScanVerdict> {
         let fill = |request: RequestBuilder| {
-            request
-                .query(&[("image", Some(image)), ("namespace", self.namespace.as_deref())])
-                .timeout(api::RETRY_TIMEOUT)
+            request.query(&[("image", Some(image)), ("namespace", self.namespace.as_deref())])
         };
         let response = api::with_retries(async || {
             let sent = self.query.node.open(Method::GET, "/api/v1/scanner/verdict", fill).await;

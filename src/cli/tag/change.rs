@@ -85,16 +85,32 @@ fn elsewhere(image: &ImageName, tag: &ImageName) -> String {
 }
 
 impl Change {
-    /// The new manifest of the tag, whose repository `name` has.
-    async fn digest(&self, node: &Node, name: &TagName) -> anyhow::Result<Option<Digest>> {
-        let Some(image) = &self.image else { return Ok(None) };
-        if let Some(Pointer::Digest(digest)) = image.digest {
-            return Ok(Some(digest));
-        }
-        let found = image_names::resolve(node, image).await?;
-        ensure!(found.repository == name.repository.as_str(), "{}", elsewhere(image, &self.tag.image));
-        Ok(Some(found.digest))
+    /// The new image, if the node has to find its digest.
+    fn image_to_resolve(&self) -> Option<&ImageName> {
+        self.image.as_ref().filter(|image| !matches!(image.digest, Some(Pointer::Digest(_))))
     }
+}
+
+/// The tag of each change, and its new manifest.
+async fn resolve(node: &Node, changes: &[Change]) -> anyhow::Result<Vec<(Option<Digest>, TagName)>> {
+    let lookups = stream::iter(changes).map(|change| change.tag.resolve_to_change(node));
+    let names: Vec<_> = lookups.buffered(LOOKUPS_MAX).try_collect().await?;
+    let images = Vec::from_iter(changes.iter().filter_map(Change::image_to_resolve));
+    let mut images = image_names::resolve_all(node, &images).await?.into_iter();
+    let mut resolved = Vec::new();
+    for (change, name) in changes.iter().zip(names) {
+        let digest = match &change.image {
+            None => None,
+            Some(ImageName { digest: Some(Pointer::Digest(digest)), .. }) => Some(*digest),
+            Some(image) => {
+                let found = images.next().context("the node has left out an image")?;
+                ensure!(found.repository == name.repository.as_str(), "{}", elsewhere(image, &change.tag.image));
+                Some(found.digest)
+            }
+        };
+        resolved.push((digest, name));
+    }
+    Ok(resolved)
 }
 
 impl Move {
@@ -113,12 +129,7 @@ pub(super) async fn change_all(
 ) -> anyhow::Result<()> {
     let mut body = Transaction { changes: Vec::new(), dry_run };
     let mut deletions = BTreeMap::<RepositoryName, PlannedDeletion>::new();
-    let lookups = stream::iter(changes).map(async |change| {
-        let name = change.tag.resolve_to_change(node).await?;
-        anyhow::Ok((change.digest(node, &name).await?, name))
-    });
-    let resolved: Vec<_> = lookups.buffered(LOOKUPS_MAX).try_collect().await.context("No tag was changed")?;
-    for (digest, name) in resolved {
+    for (digest, name) in resolve(node, changes).await.context("No tag was changed")? {
         if digest.is_none() {
             deletions.entry(name.repository.clone()).or_default().tags.push(name.tag.clone());
         }

@@ -16,7 +16,8 @@ use crate::api::images::{Images, ListedContent, TagOfImage};
 use crate::cli::image_names;
 use crate::cli::options::{Consent, Format};
 use crate::cli::preview::warn_of_deletions;
-use crate::client::api::{LONG_TIMEOUT, Node};
+use crate::client::api::Node;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::image::ImageName;
 use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::oci::manifests::PLATFORMS_KEPT;
@@ -110,11 +111,13 @@ impl DeleteTags {
         }
 
         let mut has_kept_platforms = false;
+        let progress = ProgressBar::start("deleted", Amount::Count(images.len() as u64, "image"));
         for image in &images {
             let ImageDeletion { repository, digest, tags, .. } = image;
             let path = format!("/v2/{repository}/manifests/{digest}");
-            let response = self.node.send(Method::DELETE, &path, |request| request.timeout(LONG_TIMEOUT)).await;
+            let response = self.node.send(Method::DELETE, &path, |request| request).await;
             let response = response.with_context(|| format!("cannot delete {repository}@{digest}"))?;
+            progress.add(1);
             has_kept_platforms |= response.headers().contains_key(PLATFORMS_KEPT.as_str());
             say(format_args!("Deleted {}.", image.described()));
             match tags.first() {
@@ -136,9 +139,14 @@ impl DeleteTags {
     async fn find_images(&self) -> anyhow::Result<Vec<ImageDeletion>> {
         let mut images = Vec::<ImageDeletion>::new();
         let mut listed = BTreeMap::<RepositoryName, Vec<TagOfImage>>::new();
+        let mut repositories = Vec::new();
         for name in &self.names {
-            let repository = image_names::repository_to_change(&self.node, name).await?;
-            let found = image_names::resolve(&self.node, name).await?;
+            repositories.push(image_names::repository_to_change(&self.node, name).await?);
+        }
+        let resolved = image_names::resolve_all(&self.node, &Vec::from_iter(&self.names)).await?;
+        let progress = ProgressBar::start("checked", Amount::Count(resolved.len() as u64, "image"));
+        for (repository, found) in repositories.into_iter().zip(resolved) {
+            progress.add(1);
             if images.iter().any(|image| image.repository == repository && image.digest == found.digest) {
                 continue;
             }

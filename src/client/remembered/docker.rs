@@ -10,7 +10,7 @@ use reqwest::Url;
 use serde_json::{Map, Value};
 
 use super::Credentials;
-use crate::terminal::output::complain;
+use crate::terminal::output::{complain, without_status_line};
 use crate::values::credential_helper::CredentialHelper;
 use crate::values::pem::BASE64;
 
@@ -43,7 +43,8 @@ impl DockerStore {
     /// The credentials for the host and port of a URL.
     pub(crate) fn get(&self, url: &Url) -> anyhow::Result<Option<Credentials>> {
         if let Some(helper) = self.helper(url)? {
-            return Ok(helper.get(url.authority())?.map(|(name, password)| Credentials { name, password }));
+            return Ok(without_status_line(|| helper.get(url.authority()))?
+                .map(|(name, password)| Credentials { name, password }));
         }
         Ok(in_auths(&self.config, url))
     }
@@ -68,7 +69,7 @@ impl DockerStore {
     pub(crate) fn put(&mut self, url: &Url, credentials: &Credentials) -> anyhow::Result<Option<PathBuf>> {
         let is_in_helper = match self.helper(url)? {
             Some(helper) => {
-                helper.store(url.authority(), &credentials.name, &credentials.password)?;
+                without_status_line(|| helper.store(url.authority(), &credentials.name, &credentials.password))?;
                 true
             }
             None => self.put_into_keychain(url, credentials)?,
@@ -102,7 +103,9 @@ impl DockerStore {
             return Ok(false);
         }
         // Nobody has asked for this helper, and it may be installed without a keychain, as on a server.
-        if let Err(error) = helper.store(url.authority(), &credentials.name, &credentials.password) {
+        if let Err(error) =
+            without_status_line(|| helper.store(url.authority(), &credentials.name, &credentials.password))
+        {
             complain(format_args!("warning: cannot use the keychain: {error:#}"));
             return Ok(false);
         }
@@ -119,7 +122,7 @@ impl DockerStore {
         if let Some(helper) = self.helper(url)?
             && had_any
         {
-            helper.erase(url.authority())?;
+            without_status_line(|| helper.erase(url.authority()))?;
         }
         if let Some(Value::Object(auths)) = self.config.get_mut("auths")
             && auths.keys().any(|key| is_for(key, url))

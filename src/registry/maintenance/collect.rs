@@ -12,6 +12,7 @@ use uuid::Uuid;
 use super::retention::RunBy;
 use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
+use crate::process::progress::{Amount, ProgressBar};
 
 /// How often the leader checks whether something is due.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -96,12 +97,15 @@ impl Maintenance {
 
     async fn collect_due(&self, by: RunBy) -> Result<(Collected, u64), CollectError> {
         let mut all = Collected::default();
+        // What is removed makes more things due.
+        let progress = ProgressBar::start("removed", Amount::Unknown("unused item"));
         loop {
             let (one, revision) = self.propose_collection(Vec::new()).await?;
             all.manifests += one.manifests;
             all.links += one.links;
             all.blobs += one.blobs;
             all.bytes += one.bytes;
+            progress.add(one.manifests + one.links + one.blobs);
             if !one.more || !self.may_continue(by)? {
                 return Ok((all, revision));
             }
@@ -133,9 +137,11 @@ impl Maintenance {
         });
         let orphans = orphans.await??;
         let mut count = 0;
+        let progress = ProgressBar::start("removed", Amount::Count(orphans.len() as u64, "unknown file"));
         for batch in orphans.chunks(ONE_ENTRY) {
             let (collected, _) = self.propose_collection(batch.to_vec()).await?;
             count += collected.orphans;
+            progress.add(batch.len() as u64);
         }
         Ok(count)
     }

@@ -1,5 +1,8 @@
 //! Deletes whole repositories, which takes several log entries. If the node that began fails, the leader continues.
 
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
 use flotilla_raft::{
     Answer, Command, Outcome, ProposeError, Refusal, RepositoryName, UnchangedRepository, UndoAction, UndoStep,
     WholeState as _,
@@ -8,9 +11,16 @@ use uuid::Uuid;
 
 use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
+use crate::process::progress::{self, Amount, Progress, ProgressBar};
 
 /// How many deleted repositories are read, and forgotten, at a time.
 const PAGE: usize = 200;
+
+/// The shortest pause between two counts of what is left of a repository.
+const COUNT_PAUSE_MIN: Duration = Duration::from_millis(400);
+
+/// The pause after a count is this many times as long as the count, so that counting hardly slows the deletion down.
+const COUNT_PAUSE_FACTOR: u32 = 20;
 
 impl Maintenance {
     /// Deletes a repository with everything in it. The repository can be restored, unless `erases` is set. With
@@ -30,7 +40,26 @@ impl Maintenance {
             Some(since) => Command::ShelveIfUnchanged(UnchangedRepository { repository, since }),
             None => Command::ShelveRepository { repository },
         };
-        self.delete_from(first, name).await
+        tokio::select! {
+            answer = self.delete_from(first, name) => answer,
+            never = self.show_deletion(name), if progress::is_watched() => match never {},
+        }
+    }
+
+    /// Shows how much of a repository is gone. The answers to the log entries do not say that.
+    async fn show_deletion(&self, repository: &RepositoryName) -> Infallible {
+        let bar = ProgressBar::empty();
+        let mut total = 0;
+        loop {
+            let began = Instant::now();
+            let registry = self.consensus.registry().clone();
+            let repository = repository.clone();
+            if let Ok(Ok(left @ 1..)) = blocking(move || registry.count_content(&repository)).await {
+                total = left.max(total);
+                bar.set(Some(Progress::new("deleted", total - left, Amount::Count(total, "item"))));
+            }
+            tokio::time::sleep(COUNT_PAUSE_MIN.max(began.elapsed() * COUNT_PAUSE_FACTOR)).await;
+        }
     }
 
     /// Proposes `command`, and then continues the deletion until it is finished or refused.

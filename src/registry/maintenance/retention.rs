@@ -23,6 +23,7 @@ use crate::documents::in_force::Versioned;
 use crate::documents::retention::{RetentionPolicy, RetentionRules};
 use crate::documents::teams::Paths;
 use crate::process::blocking::blocking;
+use crate::process::progress::{Amount, Progress, ProgressBar};
 use crate::registry::image::ImageGraph;
 
 /// How much older than the actual last pull of a manifest its recorded pull may be.
@@ -192,6 +193,7 @@ impl Maintenance {
     async fn delete_expired_by(&self, mut in_force: Versioned<RetentionRules>, by: RunBy) -> Result<u64, CollectError> {
         let run_began = Instant::now();
         let mut deleted = 0;
+        let progress = ProgressBar::empty();
         loop {
             let mut found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
             if found.total > 0 && self.renew_reports(by.max_wait()).await? {
@@ -200,6 +202,7 @@ impl Maintenance {
                 found = self.expired_by(in_force.content.clone(), FOUND_MAX, false).await?;
                 found.tags.retain(|tag| planned.contains(tag));
             }
+            progress.set(Some(Progress::new("deleted", deleted, Amount::Count(deleted + found.total, "tag"))));
             let mut round = 0;
             for tags in found.tags.chunks(ONE_ENTRY) {
                 if self.consensus.registry().kind_revision(DocumentKind::Retention)? != in_force.revision {
@@ -215,8 +218,9 @@ impl Maintenance {
                     return Ok(deleted + round);
                 }
                 let began = Instant::now();
-                let tags = tags.iter().filter(|tag| in_force.content.looks_at(tag.repository.as_str()));
-                round += self.delete_tags(tags.cloned().collect()).await?;
+                let covered = tags.iter().filter(|tag| in_force.content.looks_at(tag.repository.as_str()));
+                round += self.delete_tags(covered.cloned().collect()).await?;
+                progress.add(tags.len() as u64);
                 // Leave half of the time to other writes.
                 tokio::time::sleep(began.elapsed()).await;
             }

@@ -9,6 +9,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::retention::{self, ExpiredTag, FOUND_MAX, RunBy};
 use super::{CollectError, Maintenance};
 use crate::process::blocking::blocking;
+use crate::process::progress::{Amount, ProgressBar};
 
 /// The most manifests that one log entry deletes, because other entries wait while it is applied.
 const ONE_ENTRY: usize = 200;
@@ -92,6 +93,7 @@ impl Maintenance {
 
     async fn delete_untagged(&self, manifests: Vec<(RepositoryName, Digest)>) -> Result<u64, CollectError> {
         let mut count = 0;
+        let progress = ProgressBar::start("deleted", Amount::Count(manifests.len() as u64, "untagged image"));
         let by_repository = manifests.chunk_by(|(repository, _), (next, _)| repository == next);
         for batch in by_repository.flat_map(|of_repository| of_repository.chunks(ONE_ENTRY)) {
             let (repository, _) = &batch[0];
@@ -106,6 +108,7 @@ impl Maintenance {
                     break;
                 }
             }
+            progress.add(batch.len() as u64);
         }
         Ok(count)
     }

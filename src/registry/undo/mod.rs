@@ -28,6 +28,7 @@ use uuid::Uuid;
 
 use crate::access::fairness;
 use crate::http::error::{HttpError, blocking_http};
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::maintenance::{CollectError, Maintenance};
 use crate::values::timestamp::rfc3339;
 use incident::Touched;
@@ -191,6 +192,7 @@ async fn apply_steps(
     steps: &[UndoStep],
     mut condition: Option<UnchangedRepository>,
 ) -> Result<(), HttpError> {
+    let progress = ProgressBar::start("took back", Amount::Count(steps.len() as u64, "change"));
     for batch in steps.chunks(STEPS_PER_ENTRY) {
         // Each log entry completes at least one step, so this many attempts are enough.
         for _ in 0..batch.len() {
@@ -207,6 +209,7 @@ async fn apply_steps(
                 Err(refusal) => return Err(refusal.into()),
             }
         }
+        progress.add(batch.len() as u64);
     }
     consensus.read_barrier().await?;
     consensus.wait_applied_everywhere(consensus.applied_index()).await;

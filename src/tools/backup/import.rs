@@ -28,8 +28,8 @@ use super::missing::Missing;
 use crate::api::restore::RestoreStatus;
 use crate::api::retention::RetentionPlan;
 use crate::client::api::Node;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::output::{complain, counted, say, say_json};
-use crate::terminal::progress::{Amount, ProgressBar};
 use crate::terminal::{deletions, output};
 use opening::ImportPlan;
 use present::Present;
@@ -179,7 +179,7 @@ impl Import {
             super::cache_notes::import(&self.node, &source.cache_notes).await?;
         }
         self.apply_blocks_of(&source, &documents, &images).await?;
-        let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
+        let progress = ProgressBar::start("imported", Amount::Count(images.len() as u64, "image"));
         let mut images = self.copy_all(&source, registry, images, &progress).await;
         if let Provider::Registry(other) = &source.provider {
             let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;

@@ -12,8 +12,8 @@ use super::catalog::{Catalog, choices};
 use super::holdings::Holdings;
 use super::layout::INDEX;
 use super::store::Archive;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::output::{complain, counted, say, say_json};
-use crate::terminal::progress::{Amount, ProgressBar};
 
 /// How many blobs are read at a time.
 const READS: usize = 4;

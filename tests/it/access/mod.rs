@@ -5,6 +5,7 @@ mod ended;
 mod hidden;
 mod https;
 mod leftovers;
+mod listed_texts;
 mod owners;
 mod previews;
 mod records;

@@ -11,8 +11,8 @@ use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use reqwest::{Method, StatusCode};
 
 use crate::client::api::{self, Failure, Node};
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::output::complain;
-use crate::terminal::progress::{Amount, ProgressBar};
 use crate::tools::backup::listing::AWAY_MAX;
 use crate::tools::backup::store::Archive;
 

@@ -13,7 +13,7 @@ use super::source::{ImportSource, WantedImage, name_of};
 use crate::api::deleted_images::{ASKED_MAX, AbsentImage, AbsentImages, DeletedAnswers};
 use crate::api::documents::DocumentVersions;
 use crate::client::api::{self, Failure};
-use crate::client::documents::text_at;
+use crate::client::documents::texts_at;
 use crate::documents::retention_copy::bare;
 use crate::terminal::confirm;
 use crate::terminal::output::complain;
@@ -120,7 +120,9 @@ impl Import {
             Err(Failure::Temporary(error)) => return Err(error),
         };
         let in_force = BTreeSet::from_iter(versions.into_iter().map(|version| version.document));
-        for (name, text) in BTreeMap::from_iter(wanted.iter().map(|document| (&document.name, &document.text))) {
+        let wanted = BTreeMap::from_iter(wanted.iter().map(|document| (&document.name, &document.text)));
+        let mut compared = Vec::new();
+        for &name in wanted.keys() {
             if !in_force.contains(name) {
                 // A block that is newer than its lifting here was made again.
                 let made_ms =
@@ -129,10 +131,12 @@ impl Import {
                     deleted.insert(name.clone());
                 }
             } else if name.sharing() != Sharing::GrowOnly {
-                let current = text_at(&self.node, name, revision).await?;
-                if bare(&current) != bare(text) {
-                    replaced.push(name.to_string());
-                }
+                compared.push(name.clone());
+            }
+        }
+        for (name, current) in texts_at(&self.node, compared, revision).await? {
+            if bare(&current) != bare(wanted[&name]) {
+                replaced.push(name.to_string());
             }
         }
         Ok((deleted, replaced))

@@ -222,9 +222,7 @@ impl Import {
     /// Applies documents in one change, and prints the warnings about accounts, teams, keys and secret files.
     async fn put_part(&self, source: &ImportSource, documents: Vec<Document>) -> anyhow::Result<()> {
         let text = join(documents.into_iter().map(|document| document.text));
-        let fill = |request: RequestBuilder| {
-            reviving(request.body(text.clone()), self.revive_secrets).timeout(api::LONG_TIMEOUT)
-        };
+        let fill = |request: RequestBuilder| reviving(request.body(text.clone()), self.revive_secrets);
         let path = source.terms(None).added_to("/api/v1/documents");
         let response = api::with_retries(async || {
             let response = self.node.open(Method::PUT, &path, fill).await.map_err(Failure::Temporary)?;

@@ -23,9 +23,9 @@ use crate::access::RESTORE_KEY_PREFIX;
 use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
 use crate::api::status::ClusterStatus;
 use crate::client::api::{self, Failure, GaveUp, Node};
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::confirm;
 use crate::terminal::output::{complain, say};
-use crate::terminal::progress::{Amount, ProgressBar};
 use crate::tools::backup::cache_notes;
 use crate::tools::backup::layout::EVERYTHING;
 use crate::tools::backup::store::Archive;
@@ -66,7 +66,7 @@ pub(crate) async fn abandon_restore(node: &Node, is_confirmed: bool) -> anyhow::
     if !is_confirmed {
         confirm::require("Give up the restore?", "Nothing was changed").await?;
     }
-    node.send(Method::DELETE, PATH, |request| request.timeout(api::LONG_TIMEOUT)).await?;
+    node.send(Method::DELETE, PATH, |request| request).await?;
     say(
         "The restore was abandoned. Until `flotilla import --restore` completes it, write backups to another directory.",
     );
@@ -369,7 +369,7 @@ impl Import {
                 .push((name, images, tags));
         }
 
-        let progress = &ProgressBar::start("restored", Amount::Images(count));
+        let progress = &ProgressBar::start("restored", Amount::Count(count, "image"));
         let mut all = Changed::default();
         for group in groups.into_values() {
             let restores = stream::iter(group).map(|(name, images, tags)| async move {
