@@ -7,6 +7,7 @@ use flotilla_raft::restore::BackupId;
 
 use super::layout::{ANCESTORS, BRANCH, CREATED, EXPORTS, INDEX};
 use super::store::{Archive, DamagedIndex};
+use crate::process::progress::{Amount, ProgressBar};
 
 /// An export, without its images.
 #[derive(Debug, Clone)]
@@ -66,7 +67,8 @@ impl Catalog {
         }
         let mut catalog = Self::default();
         let mut first_branch = None;
-        for path in paths {
+        let progress = ProgressBar::start("read", Amount::Count(paths.len() as u64, "export"));
+        for path in paths.into_iter().inspect(|_| progress.add(1)) {
             let index = match archive.index_head(&path).await {
                 Err(error) if is_damage(&error) => {
                     // An archive that is away is not damaged.

@@ -6,6 +6,7 @@ use anyhow::anyhow;
 
 use crate::api::images::{Images, ListedContent};
 use crate::client::api::{self, Failure, Node};
+use crate::process::progress::{Amount, ProgressBar};
 
 /// How long a manifest may be missing until it counts as lost: its node may only be restarting.
 pub(super) const AWAY_MAX: Duration = Duration::from_secs(30);
@@ -23,6 +24,7 @@ pub(super) async fn list_images(
     let what = listed.parameter();
     let mut next = Some(format!("/api/v1/images?repository={repository}{revision}{what}"));
     let mut missing_since = None;
+    let progress = ProgressBar::start("listed", Amount::Unknown("name"));
     while let Some(path) = next {
         let (page, after) = api::with_retries(async || {
             let found = node.page::<Images>(&path).await?;
@@ -33,6 +35,7 @@ pub(super) async fn list_images(
             Err(Failure::Temporary(anyhow!("no node that answers has some of the manifests")))
         })
         .await?;
+        progress.add((page.tags.len() + page.manifests.len()) as u64);
         each(page).await?;
         next = after;
     }

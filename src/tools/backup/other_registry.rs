@@ -26,6 +26,7 @@ use crate::cache::client::{
 };
 use crate::client::api::{self, Failure, GaveUp, NoAnswer, RETRY_TIMEOUT};
 use crate::documents::upstreams::Upstream;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::image::is_index;
 use crate::registry::oci::extract::Reference;
 use crate::values::credentials::DockerConfig;
@@ -135,8 +136,10 @@ impl OtherRegistry {
             // In a proxy cache project, the usual list has all tags of the upstream.
             self.add_artifacts(&mut contents).await;
         } else {
+            let progress = ProgressBar::start("read", Amount::Count(contents.repositories.len() as u64, "tag list"));
             let tags = stream::iter(contents.repositories.clone()).map(|name| self.tags(name));
-            contents.tags = tags.buffer_unordered(LOOKUPS).flat_map(stream::iter).collect().await;
+            contents.tags =
+                tags.buffer_unordered(LOOKUPS).inspect(|_| progress.add(1)).flat_map(stream::iter).collect().await;
         }
         Ok(contents)
     }

@@ -11,6 +11,7 @@ use super::catalog::Catalog;
 use super::holdings::Holdings;
 use super::layout::{ANCESTORS, EXPORTS, INDEX, PART, STALE};
 use super::store::Archive;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::output::{counted, say};
 use crate::values::timestamp::now;
 
@@ -79,8 +80,10 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
     let mut spared = 0;
     let mut foreign = 0_usize;
     let mut is_next_kept = false;
+    let progress = ProgressBar::start("read", Amount::Count(exports.len() as u64, "export"));
     for export in exports {
         let index = archive.index(export.location.as_ref()).await?;
+        progress.add(1);
         if index.branch().map_or(!owns_unmarked, |other| Some(other) != branch) {
             foreign += 1;
             used.extend(holdings.used_by(&index).await?);
@@ -117,10 +120,13 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
             unused.push(object);
         }
     }
+    drop(progress);
     if !dry_run {
+        let progress = ProgressBar::start("deleted", Amount::Count((old.len() + unused.len()) as u64, "file"));
         // The exports first, so that none is left without its blobs.
         for object in old.iter().chain(&unused) {
             archive.delete(&object.location).await?;
+            progress.add(1);
         }
         archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
     }

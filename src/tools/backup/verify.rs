@@ -62,11 +62,14 @@ pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> 
     let mut holdings = Holdings::of(archive, blobs.into_keys().collect()).await?;
     let mut missing = BTreeSet::new();
     let mut doubtful = BTreeSet::new();
+    let progress = ProgressBar::start("checked", Amount::Count(paths.len() as u64, "export"));
     for path in paths {
         let shortfall = holdings.shortfall(&archive.index(path).await?).await?;
         missing.extend(shortfall.missing);
         doubtful.extend(shortfall.doubtful);
+        progress.add(1);
     }
+    drop(progress);
     missing.retain(|digest| !damaged.contains(digest) && !unreadable.contains(digest));
     let result = json!({
         "blobs": count,

@@ -14,6 +14,7 @@ use super::provider::Provider;
 use super::source::{ImportSource, PUSHES, Unavailable, name_of};
 use crate::api::images::{ImageManifest, ListedContent};
 use crate::client::api::{self, Failure, GaveUp};
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::oci::restore::Restore;
 use crate::terminal::output::{counted, say};
 use crate::tools::backup::listing::list_images;
@@ -46,7 +47,8 @@ impl Import {
 
         let repair =
             async |(digest, repository)| (self.repair_blob(source, &repository, &digest).await, digest, repository);
-        let mut results = stream::iter(blobs).map(repair).buffer_unordered(PUSHES);
+        let progress = ProgressBar::start("checked", Amount::Count(blobs.len() as u64, "blob"));
+        let mut results = stream::iter(blobs).map(repair).buffer_unordered(PUSHES).inspect(|_| progress.add(1));
         let mut blobs = 0;
         while let Some((result, digest, repository)) = results.next().await {
             match result {

@@ -21,6 +21,7 @@ use crate::api::transaction::Transaction;
 use crate::cache::follows_upstream;
 use crate::client::api::{self, Failure};
 use crate::http::DOCKER_CONTENT_DIGEST;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::oci::restore::Restore;
 use crate::terminal::output::{complain, counted, say};
 use crate::tools::backup::layout::{ANCESTORS, Descriptor, Destination, EXPORTS, PUSHED};
@@ -286,10 +287,12 @@ impl Import {
     ) -> anyhow::Result<()> {
         let all = puts.iter().flat_map(|(name, puts)| puts.iter().map(move |put| (name, put)));
         let (fetched, pushed): (Vec<_>, Vec<_>) = all.partition(|(name, _)| cached.contains(*name));
+        let progress = ProgressBar::start("set", Amount::Count((pushed.len() + fetched.len()) as u64, "tag"));
         for (puts, is_fetched) in [(pushed, false), (fetched, true)] {
             let path = source.path(TRANSACTIONS.to_owned(), Restore { is_fetched, ..source.terms(None) });
             for together in puts.chunks(TOGETHER) {
                 self.put(&path, together, changed).await?;
+                progress.add(together.len() as u64);
             }
         }
         Ok(())
