@@ -16,6 +16,7 @@ use super::paging::{AuditPage, NewestRecords};
 use super::pruning::{CURRENT, files};
 use super::record::time_in;
 use super::writer::Log;
+use crate::process::progress::{Amount, Progress, ProgressBar};
 use crate::values::timestamp::rfc3339;
 
 /// How long a search waits for others.
@@ -98,7 +99,14 @@ impl Log {
             current_inode = Some(file.metadata()?.ino());
             search.read(file, index.blocks(&current_path, file)?)?;
         }
-        for (modified, path) in files(&self.0.dir)?.into_iter().rev() {
+        let files = files(&self.0.dir)?;
+        let progress = ProgressBar::empty();
+        // The size of the log would tell an owner about the requests of others.
+        if wanted.scope.is_none() {
+            progress.set(Some(Progress::new("searched", 0, Amount::Count(files.len() as u64, "file"))));
+        }
+        for (modified, path) in files.into_iter().rev() {
+            progress.add(1);
             if path == current_path || (!index.contains(&path) && search.seems_too_old(modified)) {
                 continue;
             }

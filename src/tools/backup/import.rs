@@ -37,8 +37,8 @@ use super::missing::Missing;
 use crate::api::restore::{ClusterLineage, RestoreStatus};
 use crate::api::retention::RetentionPlan;
 use crate::client::api::Node;
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::output::{complain, counted, say, say_json};
-use crate::terminal::progress::{Amount, ProgressBar};
 use crate::terminal::{deletions, output};
 use opening::ImportPlan;
 use present::Present;
@@ -202,7 +202,7 @@ impl Import {
             super::cache_notes::import(&self.node, &source.cache_notes).await?;
         }
         self.apply_blocks_of(&source, &documents, &images).await?;
-        let progress = ProgressBar::start("imported", Amount::Images(images.len() as u64));
+        let progress = ProgressBar::start("imported", Amount::Count(images.len() as u64, "image"));
         let changed = self.copy_and_tag(&source, registry, images, &progress).await?;
         drop(progress);
         self.tell_result(&source, registry, &changed);

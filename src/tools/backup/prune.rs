@@ -13,6 +13,7 @@ use super::holdings::elsewhere;
 use super::layout::{ANCESTORS, EXPORTS, INDEX, PART, STALE};
 use super::store::{Archive, blob_path};
 use super::summary::{self, Summaries};
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::output::{counted, say};
 use crate::values::timestamp::now;
 
@@ -84,10 +85,12 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
     let mut spared = 0;
     let mut foreign = 0_usize;
     let mut is_next_kept = false;
+    let progress = ProgressBar::start("read", Amount::Count(exports.len() as u64, "export"));
     for export in exports {
         let path = export.location.as_ref();
         let index = archive.index_head(path).await?;
         let needed = summaries.contents(path).await?.digests;
+        progress.add(1);
         if index.branch().map_or(!owns_unmarked, |other| Some(other) != branch) {
             foreign += 1;
             used.extend(needed);
@@ -124,13 +127,17 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
             unused.push((digest, blob));
         }
     }
+    drop(progress);
     if !dry_run {
+        let progress = ProgressBar::start("deleted", Amount::Count((old.len() + unused.len()) as u64, "file"));
         // The exports first, so that none is left without its blobs.
         for export in &old {
             archive.delete(&export.location).await?;
+            progress.add(1);
         }
         for (digest, _) in &unused {
             archive.delete(&blob_path(digest)).await?;
+            progress.add(1);
         }
         summary::delete_unused(archive).await?;
         archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
