@@ -93,32 +93,6 @@ fn is_separator(bytes: &[u8]) -> bool {
     matches!(bytes, b"" | b"." | b"_" | b"__") || bytes.iter().all(|byte| *byte == b'-')
 }
 
-impl TryFrom<String> for RepositoryName {
-    type Error = InvalidName;
-
-    fn try_from(text: String) -> Result<Self, InvalidName> {
-        text.parse()
-    }
-}
-
-impl From<RepositoryName> for String {
-    fn from(name: RepositoryName) -> Self {
-        name.0.as_ref().to_owned()
-    }
-}
-
-impl fmt::Display for RepositoryName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for RepositoryName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, out)
-    }
-}
-
 /// A tag: a mutable name for a manifest within a repository.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -155,32 +129,6 @@ impl FromStr for Tag {
             && bytes.first().is_some_and(word)
             && bytes.iter().all(|byte| word(byte) || matches!(byte, b'.' | b'-'));
         if is_valid { Ok(Self(text.into())) } else { Err(InvalidName::Tag) }
-    }
-}
-
-impl TryFrom<String> for Tag {
-    type Error = InvalidName;
-
-    fn try_from(text: String) -> Result<Self, InvalidName> {
-        text.parse()
-    }
-}
-
-impl From<Tag> for String {
-    fn from(tag: Tag) -> Self {
-        tag.0.as_ref().to_owned()
-    }
-}
-
-impl fmt::Display for Tag {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Tag {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, out)
     }
 }
 
@@ -256,31 +204,38 @@ fn is_subdomain(text: &str) -> bool {
     text.len() <= DOCUMENT_NAME_MAX && text.split('.').all(is_label)
 }
 
-impl TryFrom<String> for DocumentName {
-    type Error = InvalidName;
+/// The conversions that all names share. Text only becomes a name through `FromStr`, which validates it.
+macro_rules! text_conversions {
+    ($($name:ident),+) => {$(
+        impl TryFrom<String> for $name {
+            type Error = InvalidName;
 
-    fn try_from(text: String) -> Result<Self, InvalidName> {
-        text.parse()
-    }
+            fn try_from(text: String) -> Result<Self, InvalidName> {
+                text.parse()
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(name: $name) -> Self {
+                name.0.as_ref().to_owned()
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+                out.write_str(&self.0)
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(self, out)
+            }
+        }
+    )+};
 }
 
-impl From<DocumentName> for String {
-    fn from(name: DocumentName) -> Self {
-        name.0.as_ref().to_owned()
-    }
-}
-
-impl fmt::Display for DocumentName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for DocumentName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, out)
-    }
-}
+text_conversions!(RepositoryName, Tag, DocumentName);
 
 #[cfg(test)]
 mod tests {
