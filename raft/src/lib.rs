@@ -25,6 +25,7 @@ pub mod level;
 mod linked_file;
 pub mod machine;
 mod member;
+mod named_enum;
 pub mod names;
 pub mod network;
 mod other_clusters;

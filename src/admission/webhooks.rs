@@ -1,6 +1,7 @@
 //! The two webhooks, without the network: they turn the body of a request into a response.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use flotilla_raft::named_enum;
 use flotilla_storage::StorageError;
 use kube::core::admission::{AdmissionResponse, Operation};
 use serde_json::{Value, json};
@@ -15,21 +16,14 @@ use crate::documents::policy::Policy;
 /// Why a registry that [awaits its restore](Grounds::awaits_restore) gives no verdict.
 pub(super) const AWAITS_RESTORE: &str = "the registry has not restored its policies and blocks yet";
 
-/// The two webhooks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Webhook {
-    /// Replaces tags of this registry with digests.
-    Mutate,
-    /// Allows or denies an object. It does not rely on the result of the other webhook.
-    Validate,
-}
-
-impl Webhook {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Mutate => "mutate",
-            Self::Validate => "validate",
-        }
+named_enum! {
+    /// The two webhooks.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum Webhook {
+        /// Replaces tags of this registry with digests.
+        Mutate = "mutate",
+        /// Allows or denies an object. It does not rely on the result of the other webhook.
+        Validate = "validate",
     }
 }
 

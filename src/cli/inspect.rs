@@ -78,7 +78,7 @@ fn overview(found: &Inspection) -> String {
         let time = time.map(|time| age(&time, is_undated));
         let text = Vec::from_iter(Some(text).filter(|text| !text.is_empty()).into_iter().chain(time));
         rows.push((
-            if previous == Some(topic) { "" } else { topic.heading() },
+            if previous == Some(topic) { "" } else { topic.name() },
             format!("{}{}", mark.unwrap_or_default(), text.join(", ")),
         ));
         previous = Some(topic);

@@ -5,7 +5,7 @@ use std::fmt;
 
 use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::{GlobMatcher, glob};
-use flotilla_raft::{Actor, RepositoryName};
+use flotilla_raft::{Actor, RepositoryName, named_enum};
 use serde::Deserialize;
 
 use super::account::{check_name, is_name};
@@ -40,31 +40,33 @@ pub(crate) fn subjects(name: &str, groups: &[String]) -> Vec<String> {
     subjects
 }
 
-/// What a client may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, clap::ValueEnum)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Permission {
-    /// Read a repository.
-    Pull,
-    /// Push to it and move its tags.
-    Push,
-    /// Delete from it and roll it back.
-    Manage,
-    /// Copy a repository to another site, with all blocks.
-    Follow,
-    /// Copy the accounts and access rules there as well.
-    FollowAccounts,
-    /// Report what another Kubernetes cluster runs.
-    Report,
-    /// Ask for work as the scanner. No rule can grant this.
-    #[serde(skip)]
-    #[value(skip)]
-    Scan,
-    /// See the state of the cluster, the documents and the audit records.
-    Audit,
-    /// Everything.
-    Admin,
+named_enum! {
+    /// What a client may do.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, clap::ValueEnum)]
+    #[cfg_attr(test, derive(utoipa::ToSchema))]
+    #[serde(rename_all = "kebab-case")]
+    pub(crate) enum Permission {
+        /// Read a repository.
+        Pull = "pull",
+        /// Push to it and move its tags.
+        Push = "push",
+        /// Delete from it and roll it back.
+        Manage = "manage",
+        /// Copy a repository to another site, with all blocks.
+        Follow = "follow",
+        /// Copy the accounts and access rules there as well.
+        FollowAccounts = "follow-accounts",
+        /// Report what another Kubernetes cluster runs.
+        Report = "report",
+        /// Ask for work as the scanner. No rule can grant this.
+        #[serde(skip)]
+        #[value(skip)]
+        Scan = "scan",
+        /// See the state of the cluster, the documents and the audit records.
+        Audit = "audit",
+        /// Everything.
+        Admin = "admin",
+    }
 }
 
 impl Permission {
@@ -79,17 +81,7 @@ impl Permission {
 
 impl fmt::Display for Permission {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Self::Pull => "pull",
-            Self::Push => "push",
-            Self::Manage => "manage",
-            Self::Report => "report",
-            Self::Scan => "scan",
-            Self::Follow => "follow",
-            Self::FollowAccounts => "follow-accounts",
-            Self::Audit => "audit",
-            Self::Admin => "admin",
-        })
+        out.write_str(self.name())
     }
 }
 

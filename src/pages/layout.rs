@@ -2,6 +2,7 @@
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
+use flotilla_raft::named_enum;
 use flotilla_storage::format::RELEASE;
 use maud::{DOCTYPE, Markup, html};
 
@@ -43,28 +44,17 @@ impl<'a> Live<'a> {
     }
 }
 
-/// The part of the site that a page belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Section {
-    Repositories,
-    Vulnerabilities,
-    Teams,
-    Audit,
-    Administration,
-    /// None of the others, as for a login or an error.
-    Other,
-}
-
-impl Section {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Repositories => "Repositories",
-            Self::Vulnerabilities => "Vulnerabilities",
-            Self::Teams => "Teams",
-            Self::Audit => "Audit log",
-            Self::Administration => "Administration",
-            Self::Other => "",
-        }
+named_enum! {
+    /// The part of the site that a page belongs to.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Section {
+        Repositories = "Repositories",
+        Vulnerabilities = "Vulnerabilities",
+        Teams = "Teams",
+        Audit = "Audit log",
+        Administration = "Administration",
+        /// None of the others, as for a login or an error.
+        Other = "",
     }
 }
 

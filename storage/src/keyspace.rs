@@ -1,11 +1,24 @@
 //! All key prefixes of the metadata store.
 
-/// The first byte of every row's key.
-///
-/// The bytes are permanent: each keeps its meaning forever. Add variants, but never reuse or renumber them.
-#[repr(u8)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Keyspace {
+macro_rules! keyspaces {
+    ($($(#[$doc:meta])* $space:ident = $byte:literal,)+) => {
+        /// The first byte of every row's key.
+        ///
+        /// The bytes are permanent: each keeps its meaning forever. Add variants, but never reuse or renumber them.
+        #[repr(u8)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        pub enum Keyspace {
+            $($(#[$doc])* $space = $byte,)+
+        }
+
+        impl Keyspace {
+            /// All keyspaces, for tools that walk the whole state.
+            pub const ALL: [Self; [$($byte),+].len()] = [$(Self::$space,)+];
+        }
+    };
+}
+
+keyspaces! {
     /// Single rows about the state itself: the applied log id, the membership, the rules.
     Meta = b'm',
     /// Repositories.
@@ -67,39 +80,6 @@ pub enum Keyspace {
 }
 
 impl Keyspace {
-    /// All keyspaces, for tools that walk the whole state.
-    pub const ALL: [Keyspace; 29] = [
-        Keyspace::Meta,
-        Keyspace::Repository,
-        Keyspace::Tag,
-        Keyspace::Manifest,
-        Keyspace::Link,
-        Keyspace::Blob,
-        Keyspace::File,
-        Keyspace::Request,
-        Keyspace::Part,
-        Keyspace::History,
-        Keyspace::Change,
-        Keyspace::Referrer,
-        Keyspace::Use,
-        Keyspace::Garbage,
-        Keyspace::Collected,
-        Keyspace::Former,
-        Keyspace::Child,
-        Keyspace::Document,
-        Keyspace::Pair,
-        Keyspace::Tagged,
-        Keyspace::Untagged,
-        Keyspace::Pulled,
-        Keyspace::Folder,
-        Keyspace::Fetched,
-        Keyspace::Listing,
-        Keyspace::Shelf,
-        Keyspace::Reported,
-        Keyspace::Postponed,
-        Keyspace::PullCount,
-    ];
-
     /// The first byte of the keys in this keyspace.
     pub fn prefix(self) -> u8 {
         self as u8

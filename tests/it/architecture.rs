@@ -399,6 +399,8 @@ fn no_name_stands_for_five_types() -> Result<()> {
     for folder in SOURCES {
         for (module, code) in modules(folder)? {
             for line in code.lines() {
+                // Enums with names are indented, because a macro declares them.
+                let line = if line.contains("enum ") { line.trim_start() } else { line };
                 let mut words = line.split(' ').skip_while(|word| word.starts_with("pub"));
                 if let (Some("struct" | "enum" | "type" | "trait"), Some(name)) =
                     (words.next(), words.next().and_then(first_path))

@@ -25,6 +25,7 @@ use crate::answer::Answer;
 use crate::fitness::Fitness;
 use crate::level::Levels;
 use crate::member::{Member, NodeId, NodeRecord};
+use crate::named_enum;
 use crate::wire::forms::LogIdForm;
 
 /// The header with the id of the intended node, as 12 hexadecimal digits, because its address may now belong to another
@@ -57,114 +58,61 @@ pub fn other_protocol(value: Option<&str>) -> Option<String> {
 /// The common path of each [`Call`]: `POST {PREFIX}/{name of the call}`.
 pub const PREFIX: &str = "/peer/v1/raft";
 
-/// The calls of the peer port that this crate serves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Call {
-    /// openraft's AppendEntries.
-    Append,
-    /// openraft's RequestVote.
-    Vote,
-    /// openraft's pre-vote.
-    PreVote,
-    /// openraft's TransferLeader.
-    Transfer,
-    /// Forwards proposals from a follower to the leader. The replies are in the same order.
-    Propose,
-    /// Asks for the leader's read index.
-    ReadIndex,
-    /// Asks whether the node runs, how far it has applied the log, and whether the caller is a member.
-    Ping,
-    /// Reports how far the caller has confirmed the log, and asks for the highest index that the called node remembers
-    /// for the caller.
-    LogReport,
-    /// Asks for the last checksums of the state.
-    Checksums,
-    /// Waits until an index is applied.
-    WaitApplied,
-    /// Asks for the identity of the node and of its cluster.
-    Identity,
-    /// Adds a new node as a learner.
-    Join,
-    /// Removes a member.
-    Remove,
-    /// Starts a copy of the leader's state.
-    CopyBegin,
-    /// Sends a chunk of rows of a copy of the state.
-    CopyRows,
-    /// Ends a copy of the state: the follower installs the rows.
-    CopyEnd,
-    /// Shows the caller's IP address, and asks who answers at the address that it advertises.
-    Introduce,
-    /// Asks for the applied members, and their revision.
-    Members,
-    /// Asks for the identity of the node that the called node reaches at an address.
-    Reach,
-    /// Announces the caller's name and addresses, which the cluster may not have.
-    Announce,
-    /// Passes on an operator's confirmation that the called node has moved.
-    ConfirmMove,
-    /// A [`Call::Ping`] with which both nodes also tell each other how fit they are.
-    Vitals,
-    /// Asks whether the called node has lost its leader, too.
-    Testify,
+named_enum! {
+    /// The calls of the peer port that this crate serves. The name of each is the last segment of its path.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Call {
+        /// openraft's AppendEntries.
+        Append = "append",
+        /// openraft's RequestVote.
+        Vote = "vote",
+        /// openraft's pre-vote.
+        PreVote = "pre-vote",
+        /// openraft's TransferLeader.
+        Transfer = "transfer",
+        /// Forwards proposals from a follower to the leader. The replies are in the same order.
+        Propose = "propose",
+        /// Asks for the leader's read index.
+        ReadIndex = "read-index",
+        /// Asks whether the node runs, how far it has applied the log, and whether the caller is a member.
+        Ping = "ping",
+        /// Reports how far the caller has confirmed the log, and asks for the highest index that the called node remembers
+        /// for the caller.
+        LogReport = "log-report",
+        /// Asks for the last checksums of the state.
+        Checksums = "checksums-2",
+        /// Waits until an index is applied.
+        WaitApplied = "wait-applied",
+        /// Asks for the identity of the node and of its cluster.
+        Identity = "identity",
+        /// Adds a new node as a learner.
+        Join = "join",
+        /// Removes a member.
+        Remove = "remove",
+        /// Starts a copy of the leader's state.
+        CopyBegin = "copy-begin",
+        /// Sends a chunk of rows of a copy of the state.
+        CopyRows = "copy-rows",
+        /// Ends a copy of the state: the follower installs the rows.
+        CopyEnd = "copy-end",
+        /// Shows the caller's IP address, and asks who answers at the address that it advertises.
+        Introduce = "introduce",
+        /// Asks for the applied members, and their revision.
+        Members = "members",
+        /// Asks for the identity of the node that the called node reaches at an address.
+        Reach = "reach",
+        /// Announces the caller's name and addresses, which the cluster may not have.
+        Announce = "announce",
+        /// Passes on an operator's confirmation that the called node has moved.
+        ConfirmMove = "confirm-move",
+        /// A [`Call::Ping`] with which both nodes also tell each other how fit they are.
+        Vitals = "vitals",
+        /// Asks whether the called node has lost its leader, too.
+        Testify = "testify",
+    }
 }
 
 impl Call {
-    const ALL: [Self; 23] = [
-        Self::Append,
-        Self::Vote,
-        Self::PreVote,
-        Self::Transfer,
-        Self::Propose,
-        Self::ReadIndex,
-        Self::Ping,
-        Self::LogReport,
-        Self::Checksums,
-        Self::WaitApplied,
-        Self::Identity,
-        Self::Join,
-        Self::Remove,
-        Self::CopyBegin,
-        Self::CopyRows,
-        Self::CopyEnd,
-        Self::Introduce,
-        Self::Members,
-        Self::Reach,
-        Self::Announce,
-        Self::ConfirmMove,
-        Self::Vitals,
-        Self::Testify,
-    ];
-
-    /// The last segment of the call's path.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Append => "append",
-            Self::Vote => "vote",
-            Self::PreVote => "pre-vote",
-            Self::Transfer => "transfer",
-            Self::Propose => "propose",
-            Self::ReadIndex => "read-index",
-            Self::Ping => "ping",
-            Self::LogReport => "log-report",
-            Self::Checksums => "checksums-2",
-            Self::WaitApplied => "wait-applied",
-            Self::Identity => "identity",
-            Self::Join => "join",
-            Self::Remove => "remove",
-            Self::CopyBegin => "copy-begin",
-            Self::CopyRows => "copy-rows",
-            Self::CopyEnd => "copy-end",
-            Self::Introduce => "introduce",
-            Self::Members => "members",
-            Self::Reach => "reach",
-            Self::Announce => "announce",
-            Self::ConfirmMove => "confirm-move",
-            Self::Vitals => "vitals",
-            Self::Testify => "testify",
-        }
-    }
-
     /// Whether a node that is held after a move answers this call. Such a node answers nothing that would make it count
     /// as the member.
     pub(crate) fn is_answered_while_held(self) -> bool {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_raft::network::Dialer;
-use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tasks, recovery};
+use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tasks, named_enum, recovery};
 use flotilla_storage::{BlobStore, Digest, StorageError, data_dir, durable_file};
 
 use crate::peers::node_id;
@@ -30,18 +30,18 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// How many rows are read at a time.
 const PAGE: usize = 1000;
 
-/// A change of a node's own data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StartRequest {
-    /// Form a new cluster from this data.
-    Recover,
-    /// Delete everything except blobs, to join a cluster as a new node.
-    Rebuild,
+named_enum! {
+    /// A change of a node's own data.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum StartRequest {
+        /// Form a new cluster from this data.
+        Recover = "recover",
+        /// Delete everything except blobs, to join a cluster as a new node.
+        Rebuild = "rebuild",
+    }
 }
 
 impl StartRequest {
-    const ALL: [(Self, &'static str); 2] = [(Self::Recover, "recover"), (Self::Rebuild, "rebuild")];
-
     /// Has the node do this at its next start. Does blocking I/O.
     pub(crate) fn request(self, dir: &Path) -> anyhow::Result<()> {
         self.write(dir, "")
@@ -53,7 +53,7 @@ impl StartRequest {
     }
 
     fn write(self, dir: &Path, suffix: &str) -> anyhow::Result<()> {
-        let (_, name) = Self::ALL.into_iter().find(|(task, _)| *task == self).context("a known task")?;
+        let name = self.name();
         Ok(durable_file::write_atomically(&dir.join(FILE), format!("{name}{suffix}\n").as_bytes())?)
     }
 
@@ -76,8 +76,8 @@ impl StartRequest {
             return Ok(None);
         }
         let name = begun.unwrap_or(text.trim_end());
-        let found = Self::ALL.into_iter().find(|(_, known)| *known == name);
-        found.map(|(task, _)| Some(task)).with_context(|| format!("{} names no known task", path.display()))
+        let found = Self::ALL.into_iter().find(|task| task.name() == name);
+        found.map(Some).with_context(|| format!("{} names no known task", path.display()))
     }
 }
 

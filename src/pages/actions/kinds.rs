@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use flotilla_raft::second_site::HistoryMark;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, Tag, named_enum};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -79,67 +79,31 @@ impl PageAction {
     }
 }
 
-/// An action without what it is done to. Each has a route, whose permission is in `http/route.rs`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ActionKind {
-    DeleteTags,
-    RestoreTags,
-    RollBackTag,
-    Promote,
-    DeleteRepository,
-    RestoreRepository,
-    AddRobot,
-    RenewToken,
-    DeleteRobot,
-    AddMember,
-    RemoveMember,
-    /// Takes back the last change of a team's members.
-    RevertMembers,
-    DeleteImages,
-    SetRetention,
-    RemoveRetention,
+named_enum! {
+    /// An action without what it is done to. Each has a route, whose permission is in `http/route.rs`.
+    /// Its name is its segment in a path.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum ActionKind {
+        DeleteTags = "delete-tags",
+        RestoreTags = "restore-tags",
+        RollBackTag = "roll-back-tag",
+        Promote = "promote",
+        DeleteRepository = "delete-repository",
+        RestoreRepository = "restore-repository",
+        AddRobot = "add-robot",
+        RenewToken = "renew-token",
+        DeleteRobot = "delete-robot",
+        AddMember = "add-member",
+        RemoveMember = "remove-member",
+        /// Takes back the last change of a team's members.
+        RevertMembers = "revert-members",
+        DeleteImages = "delete-images",
+        SetRetention = "set-retention",
+        RemoveRetention = "remove-retention",
+    }
 }
 
 impl ActionKind {
-    pub(super) const ALL: [Self; 15] = [
-        Self::DeleteTags,
-        Self::RestoreTags,
-        Self::RollBackTag,
-        Self::Promote,
-        Self::DeleteRepository,
-        Self::RestoreRepository,
-        Self::AddRobot,
-        Self::RenewToken,
-        Self::DeleteRobot,
-        Self::AddMember,
-        Self::RemoveMember,
-        Self::RevertMembers,
-        Self::DeleteImages,
-        Self::SetRetention,
-        Self::RemoveRetention,
-    ];
-
-    /// Its segment in a path.
-    fn name(self) -> &'static str {
-        match self {
-            Self::DeleteTags => "delete-tags",
-            Self::RestoreTags => "restore-tags",
-            Self::RollBackTag => "roll-back-tag",
-            Self::Promote => "promote",
-            Self::DeleteRepository => "delete-repository",
-            Self::RestoreRepository => "restore-repository",
-            Self::AddRobot => "add-robot",
-            Self::RenewToken => "renew-token",
-            Self::DeleteRobot => "delete-robot",
-            Self::AddMember => "add-member",
-            Self::RemoveMember => "remove-member",
-            Self::RevertMembers => "revert-members",
-            Self::DeleteImages => "delete-images",
-            Self::SetRetention => "set-retention",
-            Self::RemoveRetention => "remove-retention",
-        }
-    }
-
     /// Its route below `/ui`.
     pub(super) fn pattern(self) -> String {
         let subject = match self {

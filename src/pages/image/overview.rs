@@ -52,7 +52,7 @@ fn origin(facts: &[Fact], now_ms: u64) -> Markup {
     let groups = facts.chunk_by(|one, other| one.topic == other.topic);
     let groups = Vec::from_iter(groups.filter(|group| ORIGIN_TOPICS.contains(&group[0].topic)));
     let content = html! { dl { @for group in groups {
-        dt { (group[0].topic.heading()) }
+        dt { (group[0].topic.name()) }
         dd { @for one in group { (fact(one, now_ms)) } }
     } } };
     ui::card("Supply chain", &html! {}, &content)

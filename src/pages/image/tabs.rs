@@ -1,6 +1,7 @@
 //! Which tabs an image has.
 
 use actix_web::HttpRequest;
+use flotilla_raft::named_enum;
 use maud::Markup;
 
 use super::{ImagePage, configuration};
@@ -9,33 +10,23 @@ use crate::pages::addresses;
 use crate::pages::ui::{self, Tab};
 use crate::trust::inspection::{AttachmentRole, Inspection};
 
-/// A tab of the page of an image.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ImageTab {
-    Overview,
-    Values,
-    Findings,
-    Packages,
-    Layers,
-    Configuration,
-    Attachments,
-    History,
-    Manifest,
+named_enum! {
+    /// A tab of the page of an image.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum ImageTab {
+        Overview = "Overview",
+        Values = "Values",
+        Findings = "Findings",
+        Packages = "Packages",
+        Layers = "Layers",
+        Configuration = "Configuration",
+        Attachments = "Attachments",
+        History = "History",
+        Manifest = "Manifest",
+    }
 }
 
 impl ImageTab {
-    const ALL: [Self; 9] = [
-        Self::Overview,
-        Self::Values,
-        Self::Findings,
-        Self::Packages,
-        Self::Layers,
-        Self::Configuration,
-        Self::Attachments,
-        Self::History,
-        Self::Manifest,
-    ];
-
     /// The tab that a request asks for. A filter leads to its list.
     pub(super) fn of(request: &HttpRequest) -> Self {
         if query(request, "findings").is_some() {
@@ -54,20 +45,6 @@ impl ImageTab {
         match self {
             Self::Overview => image,
             _ => format!("{image}&tab={}", self.name().to_lowercase()),
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Overview => "Overview",
-            Self::Values => "Values",
-            Self::Findings => "Findings",
-            Self::Packages => "Packages",
-            Self::Layers => "Layers",
-            Self::Configuration => "Configuration",
-            Self::Attachments => "Attachments",
-            Self::History => "History",
-            Self::Manifest => "Manifest",
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use actix_web::HttpRequest;
-use flotilla_raft::{RepositoryName, Tag};
+use flotilla_raft::{RepositoryName, Tag, named_enum};
 use flotilla_storage::{Digest, StorageError};
 
 use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
@@ -33,28 +33,16 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the page may read the releases of its rows. Those that it does not get to are read for the next update.
 const RELEASES_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The order of the list. Everything but names begins with the largest or the newest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ListOrder {
-    Name,
-    Pushed,
-    Pulls,
-    Size,
-    Growth,
-}
-
-impl ListOrder {
-    pub(super) const ALL: [Self; 5] = [Self::Name, Self::Pushed, Self::Pulls, Self::Size, Self::Growth];
-
-    /// Its name in the parameter `sort`.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Name => "name",
-            Self::Pushed => "pushed",
-            Self::Pulls => "pulls",
-            Self::Size => "size",
-            Self::Growth => "growth",
-        }
+named_enum! {
+    /// The order of the list. Everything but names begins with the largest or the newest.
+    /// Its name is the value of the parameter `sort`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum ListOrder {
+        Name = "name",
+        Pushed = "pushed",
+        Pulls = "pulls",
+        Size = "size",
+        Growth = "growth",
     }
 }
 

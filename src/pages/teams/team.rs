@@ -1,6 +1,7 @@
 //! The page of a team: its figures, and one of its tabs.
 
 use actix_web::{HttpRequest, HttpResponse, web};
+use flotilla_raft::named_enum;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
@@ -16,32 +17,21 @@ use crate::pages::layout::{Page, Section};
 use crate::pages::ui::{self, Heading, Tab};
 use crate::values::timestamp::last_days;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TeamTab {
-    Members,
-    Robots,
-    Changes,
-    Retention,
-    Unused,
-    Deleted,
+named_enum! {
+    /// A tab of the page of a team. Its name is the value of the parameter `tab`.
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    enum TeamTab {
+        Members = "members",
+        Robots = "robots",
+        Changes = "changes",
+        Retention = "retention",
+        Unused = "unused",
+        Deleted = "deleted",
+    }
 }
 
 impl TeamTab {
-    const ALL: [Self; 6] = [Self::Members, Self::Robots, Self::Changes, Self::Retention, Self::Unused, Self::Deleted];
-
-    /// The value of the parameter `tab`.
-    fn parameter(self) -> &'static str {
-        match self {
-            Self::Members => "members",
-            Self::Robots => "robots",
-            Self::Changes => "changes",
-            Self::Retention => "retention",
-            Self::Unused => "unused",
-            Self::Deleted => "deleted",
-        }
-    }
-
-    fn name(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Members => "Members",
             Self::Robots => "Robots",
@@ -53,7 +43,7 @@ impl TeamTab {
     }
 
     fn address(self, team: &Team) -> String {
-        format!("{}?tab={}", addresses::of_team(&team.name), self.parameter())
+        format!("{}?tab={}", addresses::of_team(&team.name), self.name())
     }
 }
 
@@ -68,7 +58,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let mut offered = TeamTab::ALL.to_vec();
     offered.retain(|tab| *tab != TeamTab::Robots || overview.robots.is_some());
     let asked = query(&request, "tab").unwrap_or_default();
-    let current = offered.iter().copied().find(|tab| asked == tab.parameter()).unwrap_or(TeamTab::Members);
+    let current = offered.iter().copied().find(|tab| asked == tab.name()).unwrap_or(TeamTab::Members);
     let paging = Paging { address: format!("{}&skip=", current.address(team)), skipped: addresses::skipped(&request) };
     let offers = Offers::of(&node, &request).await?;
     let body = match current {
@@ -80,7 +70,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         TeamTab::Deleted => deleted::tab(&node, &request, &overview, &offers, &paging).await?,
     };
 
-    let tabs = Vec::from_iter(offered.iter().map(|tab| Tab::new(tab.name(), tab.address(team))));
+    let tabs = Vec::from_iter(offered.iter().map(|tab| Tab::new(tab.label(), tab.address(team))));
     let content = html! {
         (heading(team))
         div.figures-first { (figures(&overview)) }
@@ -88,7 +78,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
             "What repositories share counts in each of them, for the storage and for quotas. "
             "The storage includes deleted images that can be restored; quotas have a separate allowance for them."
         }
-        (ui::tabs("About this team", &tabs, current.name()))
+        (ui::tabs("About this team", &tabs, current.label()))
         (body)
     };
     let title = format!("Team {}", team.name);

@@ -6,6 +6,7 @@ mod moment;
 mod text;
 mod trust;
 
+use flotilla_raft::named_enum;
 use maud::{Markup, Render, html};
 
 use crate::documents::teams::Team;
@@ -19,27 +20,20 @@ pub(super) use text::{
 };
 pub(super) use trust::{findings, severity, signature};
 
-/// What kind of news something is. The words must say it, too.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tone {
-    Neutral,
-    Info,
-    Good,
-    Warning,
-    Bad,
+named_enum! {
+    /// What kind of news something is. The words must say it, too.
+    /// Its name is its class in the style sheet.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Tone {
+        Neutral = "neutral",
+        Info = "info",
+        Good = "good",
+        Warning = "warning",
+        Bad = "bad",
+    }
 }
 
 impl Tone {
-    fn class(self) -> &'static str {
-        match self {
-            Self::Neutral => "neutral",
-            Self::Info => "info",
-            Self::Good => "good",
-            Self::Warning => "warning",
-            Self::Bad => "bad",
-        }
-    }
-
     fn icon(self) -> Icon {
         match self {
             Self::Neutral | Self::Info => Icon::Info,
@@ -144,7 +138,7 @@ pub(super) fn named(icon: Icon, content: &Markup) -> Markup {
 
 /// A word or two about a state or a kind.
 pub(super) fn badge(tone: Tone, icon: Option<Icon>, text: impl Render) -> Markup {
-    html! { span.badge.(tone.class()) { @if let Some(icon) = icon { (icon) } span { (text) } } }
+    html! { span.badge.(tone.name()) { @if let Some(icon) = icon { (icon) } span { (text) } } }
 }
 
 /// A tag that leads to its image.
@@ -154,7 +148,7 @@ pub(super) fn tag(name: impl Render, address: &str) -> Markup {
 
 /// Something that the reader should know first. The content is one or more blocks, such as `p`.
 pub(super) fn notice(tone: Tone, content: &Markup) -> Markup {
-    html! { div.notice.(tone.class()) role=[(tone == Tone::Bad).then_some("alert")] { (tone.icon()) div { (content) } } }
+    html! { div.notice.(tone.name()) role=[(tone == Tone::Bad).then_some("alert")] { (tone.icon()) div { (content) } } }
 }
 
 /// A [`notice`] with one sentence.

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use flotilla_raft::named_enum;
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, NameConstraints,
@@ -42,50 +43,27 @@ const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60
 /// How far the start of the authority's validity lies in the past, because clocks differ.
 const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
-/// What a derived key is for, besides connections between nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KeyPurpose {
-    /// Access tokens of clients.
-    Tokens,
-    /// Proofs that a client has the secret.
-    Operator,
-    /// The sessions of browsers.
-    Sessions,
-    /// The tokens that people make for their clients.
-    PersonalTokens,
-    /// Logins for which a browser is at an issuer.
-    SignOn,
-    /// The claims that the account page shows.
-    LoginReports,
-    /// The results of actions in the pages, and the proofs of their forms if logins are off.
-    Forms,
-    /// The key in the path of the mutating admission webhook.
-    Webhooks,
-}
-
-impl KeyPurpose {
-    const ALL: [Self; 8] = [
-        Self::Tokens,
-        Self::Operator,
-        Self::Sessions,
-        Self::PersonalTokens,
-        Self::SignOn,
-        Self::LoginReports,
-        Self::Forms,
-        Self::Webhooks,
-    ];
-
-    fn label(self) -> &'static [u8] {
-        match self {
-            Self::Tokens => b"tokens",
-            Self::Operator => b"operator",
-            Self::Sessions => b"sessions",
-            Self::PersonalTokens => b"personal tokens",
-            Self::SignOn => b"sign-on",
-            Self::LoginReports => b"login reports",
-            Self::Forms => b"forms",
-            Self::Webhooks => b"webhooks",
-        }
+named_enum! {
+    /// What a derived key is for, besides connections between nodes.
+    /// The key is derived from the name, so names are permanent.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum KeyPurpose {
+        /// Access tokens of clients.
+        Tokens = "tokens",
+        /// Proofs that a client has the secret.
+        Operator = "operator",
+        /// The sessions of browsers.
+        Sessions = "sessions",
+        /// The tokens that people make for their clients.
+        PersonalTokens = "personal tokens",
+        /// Logins for which a browser is at an issuer.
+        SignOn = "sign-on",
+        /// The claims that the account page shows.
+        LoginReports = "login reports",
+        /// The results of actions in the pages, and the proofs of their forms if logins are off.
+        Forms = "forms",
+        /// The key in the path of the mutating admission webhook.
+        Webhooks = "webhooks",
     }
 }
 
@@ -126,7 +104,9 @@ impl Secret {
                 format!("line {number} is damaged or not a secret line: copy the file again from another node")
             })?;
             peers.push(peer_key(&secret)?);
-            let key = |purpose: KeyPurpose| Ok(hmac::Key::new(hmac::HMAC_SHA256, &derived(&secret, purpose.label())?));
+            let key = |purpose: KeyPurpose| {
+                Ok(hmac::Key::new(hmac::HMAC_SHA256, &derived(&secret, purpose.name().as_bytes())?))
+            };
             signing.push(KeyPurpose::ALL.into_iter().map(key).collect::<anyhow::Result<_>>()?);
         }
         ensure!(
@@ -144,7 +124,7 @@ impl Secret {
             .context("the certificate and the private key of the certificate authority do not match")?;
         let authority = pem::write(&[certificate]).trim_end().to_owned();
         let text_hash = Sha256::digest(text.as_ref()).into();
-        let authority_signing = derived(authority_key.serialized_der(), KeyPurpose::Webhooks.label())?;
+        let authority_signing = derived(authority_key.serialized_der(), KeyPurpose::Webhooks.name().as_bytes())?;
         let authority_signing = hmac::Key::new(hmac::HMAC_SHA256, &authority_signing);
         Ok(Self { signing, peers, authority, authority_key, authority_signing, text_hash })
     }

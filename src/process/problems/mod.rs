@@ -176,7 +176,7 @@ impl Problems {
         let family = Family::<[(&str, &str); 1], Gauge>::default();
         let lasting = self.lasting();
         for kind in ProblemKind::ALL {
-            let count = lasting.iter().filter(|problem| problem.is(*kind)).count();
+            let count = lasting.iter().filter(|problem| problem.is(kind)).count();
             family.get_or_create(&[("name", kind.name())]).set(count as i64);
         }
         registry.register("problems", "Problems that this node sees; `flotilla status` explains them", family);

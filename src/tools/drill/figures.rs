@@ -3,37 +3,26 @@
 
 use std::time::Duration;
 
+use flotilla_raft::named_enum;
 use registry_client::Outcome;
 
 use super::failover::Trouble;
 use super::report::{Latency, LongestGap, MAX_EXAMPLES, Operations, TroubleSeen, millis};
 
-/// The kinds of operations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OperationKind {
-    Push,
-    PullByTag,
-    PullByDigest,
-    List,
-    MoveTag,
-    ReadTag,
+named_enum! {
+    /// The kinds of operations.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum OperationKind {
+        Push = "push",
+        PullByTag = "pull by tag",
+        PullByDigest = "pull by digest",
+        List = "list tags",
+        MoveTag = "move a tag",
+        ReadTag = "read that tag",
+    }
 }
 
 impl OperationKind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Push, Self::PullByTag, Self::PullByDigest, Self::List, Self::MoveTag, Self::ReadTag];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Push => "push",
-            Self::PullByTag => "pull by tag",
-            Self::PullByDigest => "pull by digest",
-            Self::List => "list tags",
-            Self::MoveTag => "move a tag",
-            Self::ReadTag => "read that tag",
-        }
-    }
-
     pub(crate) fn is_pull(self) -> bool {
         matches!(self, Self::PullByTag | Self::PullByDigest)
     }

@@ -3,30 +3,34 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use flotilla_raft::named_enum;
+
 use super::failover::Mode;
 use super::report::{ObjectiveResult, Unit, millis};
 
 /// The default of `failing-for`.
 const FAILING_FOR: Duration = Duration::from_secs(5);
 
-/// A measurement that can have an objective.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Name {
-    PushGap,
-    PullGap,
-    Lost,
-    Stale,
-    PushP99,
-    PullP99,
-    FailedPulls,
-    FailedRequests,
-    FailingFor,
+named_enum! {
+    /// A measurement that can have an objective.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum Figure {
+        PushGap = "push-gap",
+        PullGap = "pull-gap",
+        Lost = "lost",
+        Stale = "stale",
+        PushP99 = "push-p99",
+        PullP99 = "pull-p99",
+        FailedPulls = "failed-pulls",
+        FailedRequests = "failed-requests",
+        FailingFor = "failing-for",
+    }
 }
 
 /// An upper limit for a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Objective {
-    pub(crate) name: Name,
+    figure: Figure,
     limit: Limit,
 }
 
@@ -52,33 +56,7 @@ pub(crate) struct Measured {
     pub(crate) failing_for_ms: Option<f64>,
 }
 
-impl Name {
-    const ALL: [Self; 9] = [
-        Self::PushGap,
-        Self::PullGap,
-        Self::Lost,
-        Self::Stale,
-        Self::PushP99,
-        Self::PullP99,
-        Self::FailedPulls,
-        Self::FailedRequests,
-        Self::FailingFor,
-    ];
-
-    fn text(self) -> &'static str {
-        match self {
-            Self::PushGap => "push-gap",
-            Self::PullGap => "pull-gap",
-            Self::Lost => "lost",
-            Self::Stale => "stale",
-            Self::PushP99 => "push-p99",
-            Self::PullP99 => "pull-p99",
-            Self::FailedPulls => "failed-pulls",
-            Self::FailedRequests => "failed-requests",
-            Self::FailingFor => "failing-for",
-        }
-    }
-
+impl Figure {
     fn is_time(self) -> bool {
         matches!(self, Self::PushGap | Self::PullGap | Self::PushP99 | Self::PullP99 | Self::FailingFor)
     }
@@ -87,10 +65,12 @@ impl Name {
 /// Adds the default objectives that are not changed: no acknowledged push is lost, and no read is stale. Through
 /// the URL, requests also must not fail for long.
 pub(crate) fn with_defaults(mut objectives: Vec<Objective>, mode: Mode) -> Vec<Objective> {
-    let failing = (mode == Mode::ThroughUrl).then_some((Name::FailingFor, Limit::Time(FAILING_FOR)));
-    for (name, limit) in failing.into_iter().chain([(Name::Lost, Limit::Count(0)), (Name::Stale, Limit::Count(0))]) {
-        if objectives.iter().all(|objective| objective.name != name) {
-            objectives.push(Objective { name, limit });
+    let failing = (mode == Mode::ThroughUrl).then_some((Figure::FailingFor, Limit::Time(FAILING_FOR)));
+    for (figure, limit) in
+        failing.into_iter().chain([(Figure::Lost, Limit::Count(0)), (Figure::Stale, Limit::Count(0))])
+    {
+        if objectives.iter().all(|objective| objective.figure != figure) {
+            objectives.push(Objective { figure, limit });
         }
     }
     objectives
@@ -98,14 +78,14 @@ pub(crate) fn with_defaults(mut objectives: Vec<Objective>, mode: Mode) -> Vec<O
 
 /// The first objective that needs `--through-url`.
 pub(crate) fn about_requests(objectives: &[Objective]) -> Option<&'static str> {
-    let mut names = objectives.iter().map(|objective| objective.name);
-    names.find(|name| matches!(name, Name::FailedRequests | Name::FailingFor)).map(Name::text)
+    let mut figures = objectives.iter().map(|objective| objective.figure);
+    figures.find(|figure| matches!(figure, Figure::FailedRequests | Figure::FailingFor)).map(Figure::name)
 }
 
 /// The first name that is used more than once.
 pub(crate) fn repeated(objectives: &[Objective]) -> Option<&'static str> {
-    let is_repeated = |name: &Name| objectives.iter().filter(|objective| objective.name == *name).count() > 1;
-    Name::ALL.into_iter().find(is_repeated).map(Name::text)
+    let is_repeated = |figure: &Figure| objectives.iter().filter(|objective| objective.figure == *figure).count() > 1;
+    Figure::ALL.into_iter().find(is_repeated).map(Figure::name)
 }
 
 impl FromStr for Objective {
@@ -114,9 +94,9 @@ impl FromStr for Objective {
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) =
             text.split_once('=').ok_or_else(|| format!("must have the form NAME=VALUE; {}", known()))?;
-        let name = Name::ALL.into_iter().find(|known| known.text() == name);
-        let name = name.ok_or_else(|| format!("unknown objective; {}", known()))?;
-        let limit = if name.is_time() {
+        let figure = Figure::ALL.into_iter().find(|known| known.name() == name);
+        let figure = figure.ok_or_else(|| format!("unknown objective; {}", known()))?;
+        let limit = if figure.is_time() {
             let time = crate::terminal::input::duration(value);
             Limit::Time(time.map_err(|error| format!("{value:?} is not a duration: {error}; {}", known()))?)
         } else {
@@ -125,7 +105,7 @@ impl FromStr for Objective {
             let count = if has_only_digits { value.parse().ok() } else { None };
             Limit::Count(count.ok_or_else(|| format!("{value:?} is not a whole number; {}", known()))?)
         };
-        Ok(Self { name, limit })
+        Ok(Self { figure, limit })
     }
 }
 
@@ -133,29 +113,29 @@ impl Objective {
     /// Checks whether the measurement is within the limit.
     pub(crate) fn judge(self, measured: &Measured) -> ObjectiveResult {
         let time = |duration: Option<Duration>| duration.map(millis);
-        let value = match self.name {
-            Name::PushGap => Some(measured.push_gap_ms),
-            Name::PullGap => Some(measured.pull_gap_ms),
-            Name::PushP99 => time(measured.push_p99),
-            Name::PullP99 => time(measured.pull_p99),
-            Name::Lost => Some(measured.lost as f64),
-            Name::Stale => Some(measured.stale as f64),
-            Name::FailedPulls => Some(measured.failed_pulls as f64),
-            Name::FailedRequests => measured.failed_requests.map(|failed| failed as f64),
-            Name::FailingFor => measured.failing_for_ms,
+        let value = match self.figure {
+            Figure::PushGap => Some(measured.push_gap_ms),
+            Figure::PullGap => Some(measured.pull_gap_ms),
+            Figure::PushP99 => time(measured.push_p99),
+            Figure::PullP99 => time(measured.pull_p99),
+            Figure::Lost => Some(measured.lost as f64),
+            Figure::Stale => Some(measured.stale as f64),
+            Figure::FailedPulls => Some(measured.failed_pulls as f64),
+            Figure::FailedRequests => measured.failed_requests.map(|failed| failed as f64),
+            Figure::FailingFor => measured.failing_for_ms,
         };
         let (limit, unit) = match self.limit {
             Limit::Time(time) => (millis(time), Unit::Ms),
             Limit::Count(count) => (count as f64, Unit::Count),
         };
         let met = value.is_some_and(|value| value <= limit);
-        ObjectiveResult { name: self.name.text().to_owned(), unit, limit, value, met }
+        ObjectiveResult { name: self.figure.name().to_owned(), unit, limit, value, met }
     }
 }
 
 fn known() -> String {
     let of = |is_time| {
-        let names = Name::ALL.into_iter().filter(|name| name.is_time() == is_time).map(Name::text);
+        let names = Figure::ALL.into_iter().filter(|figure| figure.is_time() == is_time).map(Figure::name);
         names.collect::<Vec<_>>().join(", ")
     };
     format!("these take a duration: {}; these take a number: {}", of(true), of(false))
@@ -219,7 +199,7 @@ mod tests {
         assert_eq!(repeated(&all(&["lost=0", "push-gap=1s"])), None);
         assert_eq!(repeated(&all(&["lost=0", "push-gap=1s", "lost=1"])), Some("lost"));
         let with_gap = with_defaults(all(&["push-gap=5s", "lost=1"]), Mode::Members);
-        let names: Vec<_> = with_gap.iter().map(|objective| objective.name).collect();
-        assert_eq!((names, repeated(&with_gap)), (vec![Name::PushGap, Name::Lost, Name::Stale], None));
+        let names: Vec<_> = with_gap.iter().map(|objective| objective.figure).collect();
+        assert_eq!((names, repeated(&with_gap)), (vec![Figure::PushGap, Figure::Lost, Figure::Stale], None));
     }
 }

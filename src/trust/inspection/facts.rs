@@ -1,5 +1,7 @@
 //! Puts an inspection into plain words, for both the pages and the command line.
 
+use flotilla_raft::named_enum;
+
 use super::description::{Attachment, AttachmentRole, Inspection};
 use crate::trust::scans::{Build, SeverityCounts};
 use crate::values::timestamp::last_days;
@@ -34,32 +36,19 @@ impl Assurance {
     }
 }
 
-/// The question that a fact answers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Topic {
-    Signed,
-    Built,
-    Scanned,
-    Sbom,
-    Blocked,
-    Runs,
-    LastPulled,
-    Pulls,
-}
-
-impl Topic {
-    /// What precedes the facts with this topic.
-    pub(crate) fn heading(self) -> &'static str {
-        match self {
-            Self::Signed => "Signed",
-            Self::Built => "Built",
-            Self::Scanned => "Scanned",
-            Self::Sbom => "SBOM",
-            Self::Blocked => "Blocked",
-            Self::Runs => "Runs",
-            Self::LastPulled => "Last pulled",
-            Self::Pulls => "Pulls",
-        }
+named_enum! {
+    /// The question that a fact answers.
+    /// Its name is the heading of its facts.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum Topic {
+        Signed = "Signed",
+        Built = "Built",
+        Scanned = "Scanned",
+        Sbom = "SBOM",
+        Blocked = "Blocked",
+        Runs = "Runs",
+        LastPulled = "Last pulled",
+        Pulls = "Pulls",
     }
 }
 
