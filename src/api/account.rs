@@ -15,7 +15,6 @@ use tokio::sync::Semaphore;
 
 use super::documents::unconfirmed::replica_warning;
 use super::documents::{change, put_all, refused, text_at, unavailable};
-use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::access::passwords::hashed;
 use crate::access::{Client, Login, LoginError};
@@ -49,11 +48,6 @@ const OWN_REVOCATION_EVERY: Duration = Duration::from_secs(10);
 
 /// The users who have done that lately, and when.
 static OWN_REVOCATIONS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(get_account).service(change_password).service(revoke_own).service(revoke_user);
-}
 
 /// Who a client is, and what it may do.
 #[derive(Debug, Serialize, Deserialize)]
@@ -167,7 +161,7 @@ pub(crate) struct OwnRevocation {
 /// Says who the client is and what it may do.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = Profile))))]
 #[get("/api/v1/account")]
-async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
     Ok(HttpResponse::Ok().json(Profile::of(&*client(&request)?)))
 }
 
@@ -181,7 +175,7 @@ async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
     )
 ))]
 #[put("/api/v1/account/password")]
-async fn change_password(
+pub(super) async fn change_password(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -225,7 +219,7 @@ async fn change_password(
     )
 ))]
 #[post("/api/v1/account/revoke")]
-async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
     let done = revoke_own_tokens(&node, &client).await?;
     Ok(at_revision(done.revision, Freshness::Current, &done))
@@ -300,7 +294,7 @@ async fn warnings_of_sites(node: &Node, client: &Client) -> Vec<String> {
     responses((status = 200, body = AccountChanged), (status = 404, description = "There is no such user or issuer")),
 ))]
 #[post("/api/v1/revocations")]
-async fn revoke_user(
+pub(super) async fn revoke_user(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,

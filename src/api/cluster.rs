@@ -8,7 +8,6 @@ use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
 use super::repositories::{Sort, first_by};
-use super::routes::Routes;
 use super::status::{ClusterStatus, Verdict};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::query;
@@ -25,11 +24,6 @@ const GROWING_MAX: usize = 3;
 const GROWTH_MIN: u64 = 100 << 20;
 const GROWTH_PART: u64 = 10;
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(cluster).service(upgrade).service(confirm_move);
-}
-
 /// Returns the state of the cluster, as this node sees it.
 #[cfg_attr(test, utoipa::path(
     params((
@@ -45,7 +39,10 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     ),
 ))]
 #[get("/api/v1/cluster")]
-async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<ClusterStatus>, HttpError> {
+pub(super) async fn cluster(
+    node: web::Data<Node>,
+    request: HttpRequest,
+) -> Result<web::Json<ClusterStatus>, HttpError> {
     if query(&request, "current").is_some_and(|current| current == "true") {
         node.consensus.read_barrier().await?;
     }
@@ -68,7 +65,7 @@ async fn cluster(node: web::Data<Node>, request: HttpRequest) -> Result<web::Jso
     (status = 503, description = "Not all members run the new release yet, or there is no quorum"),
 )))]
 #[post("/api/v1/cluster/upgrade")]
-async fn upgrade(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn upgrade(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.upgrade().await.map_err(|reason| HttpError::unavailable(format!("cannot upgrade yet: {reason}")))?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -87,7 +84,7 @@ pub(crate) struct ConfirmedMove {
     (status = 503, description = "A node also answers at its old address, or no majority of the voters can be found"),
 )))]
 #[post("/api/v1/cluster/confirm-move")]
-async fn confirm_move(node: web::Data<Node>) -> Result<web::Json<ConfirmedMove>, HttpError> {
+pub(super) async fn confirm_move(node: web::Data<Node>) -> Result<web::Json<ConfirmedMove>, HttpError> {
     let confirmed = node.consensus.confirm_move().await;
     let moved = confirmed.map_err(|reason| HttpError::unavailable(format!("cannot confirm the move: {reason}")))?;
     Ok(web::Json(ConfirmedMove { nodes: moved.into_iter().map(|record| (record.name, record.peer_address)).collect() }))

@@ -5,7 +5,6 @@ use flotilla_raft::json::Object;
 use serde::{Deserialize, Serialize};
 
 use super::documents::refused;
-use super::routes::Routes;
 use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::node::Node;
@@ -14,11 +13,6 @@ use crate::registry::view::{Repository, View};
 
 /// The maximum size of a request body, in bytes.
 const BODY_MAX: u64 = 1 << 20;
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(preview_deletion);
-}
 
 /// What speaks against a deletion.
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,7 +29,7 @@ pub(crate) struct DeletionPreview {
     responses((status = 200, body = DeletionPreview)),
 ))]
 #[post("/api/v1/deletions/{repository:.+}/preview")]
-async fn preview_deletion(
+pub(super) async fn preview_deletion(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,

@@ -6,8 +6,6 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 
 use super::documents::refused;
-use super::routes::Routes;
-use super::secret_files::list_secret_files;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
@@ -23,12 +21,6 @@ use crate::second_site::{FollowStatus, OnlyHere, ResumeOptions};
 
 /// The maximum size of the roles of a backup, in bytes.
 const ROLES_MAX: u64 = 1 << 20;
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(list_follows).service(take_over).service(hand_over).service(resume_following);
-    routes.service(list_roles).service(restore_roles).service(list_secret_files).service(confirm_retention);
-}
 
 /// The `follow` documents.
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,7 +48,7 @@ pub(crate) struct FollowList {
     responses((status = 200, body = FollowList)),
 ))]
 #[get("/api/v1/follows")]
-async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     // This also asks the other nodes what they have heard.
     let followers = node.maintenance.followers().statuses().await?;
@@ -83,7 +75,10 @@ async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 /// Stops following, and takes pushes. Applying the document again does not change that.
 #[cfg_attr(test, utoipa::path(params(("name" = String, Path)), responses((status = 200, body = FollowStatus))))]
 #[post("/api/v1/follows/{name}/take-over")]
-async fn take_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web::Json<FollowStatus>, HttpError> {
+pub(super) async fn take_over(
+    node: web::Data<Node>,
+    name: web::Path<String>,
+) -> Result<web::Json<FollowStatus>, HttpError> {
     node.second_sites.take_over(&document(&name)?).await.map(web::Json)
 }
 
@@ -93,7 +88,10 @@ async fn take_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web
     responses((status = 200, body = FollowStatus), (status = 409, description = "The other site is not ready, or has not taken over yet")),
 ))]
 #[post("/api/v1/follows/{name}/hand-over")]
-async fn hand_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web::Json<FollowStatus>, HttpError> {
+pub(super) async fn hand_over(
+    node: web::Data<Node>,
+    name: web::Path<String>,
+) -> Result<web::Json<FollowStatus>, HttpError> {
     node.second_sites.hand_over(&document(&name)?).await.map(web::Json)
 }
 
@@ -110,7 +108,7 @@ async fn hand_over(node: web::Data<Node>, name: web::Path<String>) -> Result<web
     ),
 ))]
 #[post("/api/v1/follows/{name}/resume")]
-async fn resume_following(
+pub(super) async fn resume_following(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
@@ -130,7 +128,10 @@ async fn resume_following(
     responses((status = 204, description = "Done"), (status = 404, description = "Retention is not paused for this team")),
 ))]
 #[post("/api/v1/retention/confirm/{team}")]
-async fn confirm_retention(node: web::Data<Node>, team: web::Path<String>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn confirm_retention(
+    node: web::Data<Node>,
+    team: web::Path<String>,
+) -> Result<HttpResponse, HttpError> {
     let revision = node.second_sites.confirm_retention(&DocumentName::new(DocumentKind::Retention, &team)?).await?;
     node.consensus.wait_applied_everywhere(revision).await;
     Ok(HttpResponse::NoContent().finish())
@@ -139,7 +140,7 @@ async fn confirm_retention(node: web::Data<Node>, team: web::Path<String>) -> Re
 /// Lists the roles of the `follow` documents, for a backup.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = SiteRoles))))]
 #[get("/api/v1/follow-roles")]
-async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     // This stops the backups of releases that do not ask for the lineage.
     if let Some(reason) = super::restore::why_no_backups(&node)? {
         return Err(HttpError::conflict(reason));
@@ -156,7 +157,7 @@ async fn list_roles(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     responses((status = 204, description = "Done"), (status = 409, description = "A role has changed meanwhile")),
 ))]
 #[put("/api/v1/follow-roles")]
-async fn restore_roles(
+pub(super) async fn restore_roles(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,

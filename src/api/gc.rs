@@ -9,7 +9,6 @@ use flotilla_raft::{Candidate, FormerManifest, Holding};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
-use super::routes::Routes;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::revision::at_revision;
@@ -187,11 +186,6 @@ pub(crate) struct RepositoryUse {
     pub(crate) used_by: Vec<String>,
 }
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(plan).service(collect).service(explain);
-}
-
 impl From<CollectError> for HttpError {
     fn from(error: CollectError) -> Self {
         match error {
@@ -256,7 +250,7 @@ fn untagged_images(mut search: UntaggedSearch) -> UntaggedImages {
 /// Lists unused data, and when it will be deleted. Also counts the images without a tag.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = GcPlan, description = "The unused data"))))]
 #[get("/api/v1/gc/plan")]
-async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let registry = View::of(&request)?.everything()?;
     let revision = node.consensus.applied_index();
@@ -300,7 +294,7 @@ async fn plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRespons
     (status = 503, description = "No quorum"),
 )))]
 #[post("/api/v1/gc/run")]
-async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let CollectionRun { collected, revision, untagged_error } = node.maintenance.collect().await?;
     // The client may check the result next, possibly on another node.
     node.consensus.wait_applied_everywhere(revision).await;
@@ -325,7 +319,7 @@ async fn collect(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     )
 ))]
 #[get("/api/v1/gc/blobs/{digest}")]
-async fn explain(
+pub(super) async fn explain(
     node: web::Data<Node>,
     request: HttpRequest,
     digest: web::Path<String>,

@@ -7,7 +7,6 @@ use flotilla_raft::{Command, Cursor, DocumentKind, DocumentName, Place};
 use serde::{Deserialize, Serialize};
 
 use super::documents::{change, unknown};
-use super::routes::Routes;
 use crate::documents::hook::Hook;
 use crate::events::hooks::HookStatus;
 use crate::http::error::{HttpError, blocking_http};
@@ -15,11 +14,6 @@ use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::node::health::of_files::{UnusableFile, unusable_files};
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(list_hooks).service(test_hook).service(skip_events);
-}
 
 /// All hooks.
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,7 +47,7 @@ pub(crate) struct SkippedEvents {
 /// Shows how far each hook is behind, and why.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = HookStatuses))))]
 #[get("/api/v1/hooks")]
-async fn list_hooks(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_hooks(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let hooks = statuses(&node, revision).await?;
@@ -81,7 +75,7 @@ pub(crate) async fn statuses(node: &Node, revision: u64) -> Result<Vec<HookStatu
     responses((status = 200, body = HookTest), (status = 404, body = Object, description = "There is no such hook")),
 ))]
 #[post("/api/v1/hooks/{name}/test")]
-async fn test_hook(
+pub(super) async fn test_hook(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
@@ -109,7 +103,7 @@ async fn test_hook(
     ),
 ))]
 #[post("/api/v1/hooks/{name}/skip")]
-async fn skip_events(
+pub(super) async fn skip_events(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,

@@ -8,7 +8,6 @@ use flotilla_raft::{Command, Consensus, Member, Removal, RemoveError, replaced_b
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::routes::Routes;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::query;
 use crate::node::Node;
@@ -17,11 +16,6 @@ use crate::peers::node_id::node_id_text;
 /// How long it may take to notice that one node is unreachable and another one is reachable, and how often to check.
 const SEEN_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(remove).service(drain).service(undrain).service(replace);
-}
 
 /// The result of removing a member.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,7 +39,7 @@ pub(crate) struct Removed {
     )
 ))]
 #[delete("/api/v1/nodes/{node}")]
-async fn remove(
+pub(super) async fn remove(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
@@ -70,7 +64,7 @@ async fn remove(
     )
 ))]
 #[put("/api/v1/nodes/{node}/drain")]
-async fn drain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn drain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     set_draining(&node.consensus, &name, true).await
 }
 
@@ -84,7 +78,7 @@ async fn drain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpRes
     )
 ))]
 #[delete("/api/v1/nodes/{node}/drain")]
-async fn undrain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn undrain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     set_draining(&node.consensus, &name, false).await
 }
 
@@ -99,7 +93,7 @@ async fn undrain(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpR
     )
 ))]
 #[post("/api/v1/nodes/{node}/replace")]
-async fn replace(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn replace(node: web::Data<Node>, name: web::Path<String>) -> Result<HttpResponse, HttpError> {
     let deadline = Instant::now() + SEEN_WITHIN;
     loop {
         let members = node.consensus.members();

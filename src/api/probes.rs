@@ -2,20 +2,14 @@
 
 use actix_web::{get, web};
 
-use super::routes::Routes;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::node::health::watchdog::why_not_alive;
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(startupz).service(healthz).service(readyz);
-}
-
 /// Startup probe: 200 once the storage is open and the log has been replayed. The server does not listen before that.
 #[cfg_attr(test, utoipa::path(responses((status = 200, description = "The node has started"))))]
 #[get("/startupz")]
-async fn startupz() -> &'static str {
+pub(super) async fn startupz() -> &'static str {
     "started\n"
 }
 
@@ -27,7 +21,7 @@ async fn startupz() -> &'static str {
     (status = 503, description = "The storage hangs or has stopped; the message says which"),
 )))]
 #[get("/healthz")]
-async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
+pub(super) async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
     match why_not_alive(&node.consensus) {
         None => Ok("alive\n"),
         Some(reason) => Err(HttpError::unavailable(reason)),
@@ -40,7 +34,7 @@ async fn healthz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
     (status = 503, description = "The node cannot serve requests; the message says why"),
 )))]
 #[get("/readyz")]
-async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
+pub(super) async fn readyz(node: web::Data<Node>) -> Result<&'static str, HttpError> {
     Err(HttpError::unavailable(match node.consensus.incompatible_peer() {
         _ if let Some(ailment) = node.consensus.why_unfit() => format!("this node is unfit, because {ailment}"),
         _ if node.consensus.reads_hang() => "the storage of this node hangs".into(),

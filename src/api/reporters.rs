@@ -6,7 +6,6 @@ use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
 
 use super::documents::refused;
-use super::routes::Routes;
 use crate::documents::access::Permission;
 use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -25,15 +24,10 @@ const BODY_MAX: u64 = 16 << 20;
 /// The memory for comparing a report with the last one, as a multiple of its size.
 const COMPARE_MEMORY: usize = 4;
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(list_clusters).service(await_report).service(put_report);
-}
-
 /// Lists the other Kubernetes clusters, and when each last reported.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = ReportingClusters))))]
 #[get("/api/v1/clusters")]
-async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let clusters = node.maintenance.reporters().current().await?.iter().map(Reporter::status).collect();
     Ok(at_revision(node.consensus.applied_index(), freshness, &ReportingClusters { clusters }))
@@ -49,7 +43,7 @@ async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError>
     responses((status = 200, body = ReportTurn), (status = 404, description = "No document declares this cluster")),
 ))]
 #[get("/api/v1/clusters/{name}/report")]
-async fn await_report(
+pub(super) async fn await_report(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
@@ -76,7 +70,7 @@ async fn await_report(
     )
 ))]
 #[put("/api/v1/clusters/{name}/report")]
-async fn put_report(
+pub(super) async fn put_report(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,

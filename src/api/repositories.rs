@@ -16,7 +16,6 @@ use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::documents::teams::Paths;
@@ -203,11 +202,6 @@ impl Sort {
     }
 }
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(list_repositories).service(list_unused_images).service(delete_repository);
-}
-
 fn sized(repository: RepositoryName, size: &RepositorySize, today: u64) -> SizedRepository {
     let growth_bytes = match today.saturating_sub(size.day) {
         0 => size.growth_bytes.saturating_add(size.earlier_growth_bytes),
@@ -265,7 +259,7 @@ pub(crate) fn first_by(
     responses((status = 200, body = Repositories)),
 ))]
 #[get("/api/v1/repositories")]
-async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_repositories(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let sort = Sort::of(&request)?;
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
     let wanted = wanted_repositories(&request)?;
@@ -347,7 +341,7 @@ fn pullable(
     responses((status = 200, body = UnusedImages)),
 ))]
 #[get("/api/v1/unused-images")]
-async fn list_unused_images(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_unused_images(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let wanted = wanted_repositories(&request)?;
     let view = View::of(&request)?;
     let found = node.maintenance.unused_images(&view, move |name| wanted.is_match(name.as_str())).await?;
@@ -383,7 +377,7 @@ pub(crate) struct RepositoryDeleted {
     )
 ))]
 #[delete("/api/v1/repositories/{repository:.+}")]
-async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn delete_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;
     let erases = query(&request, "erase").map_or(Ok(false), |text| text.parse());
     let erases = erases.map_err(|_| HttpError::bad_request(Code::Unsupported, "erase must be true or false"))?;

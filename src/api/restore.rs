@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::documents::{change, refused};
-use super::routes::Routes;
 use super::source::json_body;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -25,12 +24,6 @@ const BODY_MAX: u64 = 512 << 10;
 
 /// The longest name of a branch, in bytes.
 const BRANCH_MAX: usize = 100;
-
-/// Registers the routes.
-pub(super) fn configure(routes: &mut impl Routes) {
-    routes.service(get_restore).service(begin_restore).service(report_restore).service(abandon_restore);
-    routes.service(mark_gap).service(get_lineage);
-}
 
 /// The last restore of the cluster.
 #[derive(Debug, Serialize, Deserialize)]
@@ -99,7 +92,10 @@ pub(crate) struct ClusterLineage {
     responses((status = 200, body = RestoreStatus)),
 ))]
 #[get("/api/v1/restore")]
-async fn get_restore(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<RestoreStatus>, HttpError> {
+pub(super) async fn get_restore(
+    node: web::Data<Node>,
+    request: HttpRequest,
+) -> Result<web::Json<RestoreStatus>, HttpError> {
     node.consensus.read_barrier().await?;
     let registry = node.consensus.registry().clone();
     let after = query(&request, "after").unwrap_or_default().to_string();
@@ -135,7 +131,7 @@ async fn get_restore(node: web::Data<Node>, request: HttpRequest) -> Result<web:
     )
 ))]
 #[post("/api/v1/restore")]
-async fn begin_restore(
+pub(super) async fn begin_restore(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -165,7 +161,7 @@ pub(crate) struct ReportedStep {
     )
 ))]
 #[post("/api/v1/restore/steps")]
-async fn report_restore(
+pub(super) async fn report_restore(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -184,7 +180,7 @@ async fn report_restore(
     responses((status = 204, description = "Done"), (status = 409, description = "No restore is running")),
 ))]
 #[delete("/api/v1/restore")]
-async fn abandon_restore(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn abandon_restore(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.read_barrier().await?;
     take_step(&node, node.consensus.registry().restore()?.run, RestoreStep::Abandon).await
 }
@@ -192,7 +188,7 @@ async fn abandon_restore(node: web::Data<Node>) -> Result<HttpResponse, HttpErro
 /// Marks a gap in the audit log that ends now, because all disks have gone back to snapshots.
 #[cfg_attr(test, utoipa::path(responses((status = 204, description = "Done"))))]
 #[post("/api/v1/restore/gap")]
-async fn mark_gap() -> HttpResponse {
+pub(super) async fn mark_gap() -> HttpResponse {
     // The audit log makes the gap when it records this request, as it does for the start of a restore.
     HttpResponse::NoContent().finish()
 }
@@ -211,7 +207,10 @@ async fn take_step(node: &Node, run: u64, step: RestoreStep) -> Result<HttpRespo
     responses((status = 200, body = ClusterLineage)),
 ))]
 #[get("/api/v1/lineage")]
-async fn get_lineage(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<ClusterLineage>, HttpError> {
+pub(super) async fn get_lineage(
+    node: web::Data<Node>,
+    request: HttpRequest,
+) -> Result<web::Json<ClusterLineage>, HttpError> {
     let freshness = node.catch_up().await?;
     let registry = node.consensus.registry();
     // In this order, so that the time does not belong to a later era.

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::documents::{documents_or_none, owners, refused, retention_with};
 use super::gc::{DeletionPause, deletion_pause};
-use super::routes::Routes;
 use crate::access::fairness;
 use crate::documents::Document;
 use crate::documents::access::Permission;
@@ -117,15 +116,10 @@ pub(crate) struct RetentionReport {
     pub(crate) coverage: Option<RetentionCoverage>,
 }
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(retention_plan).service(preview_retention).service(run_retention);
-}
-
 /// Lists the tags that no retention rule keeps. Owners without the permission `audit` get those in their paths.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = RetentionPlan))))]
 #[get("/api/v1/retention/plan")]
-async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let within = client(&request)?.confined_to(Permission::Audit).map(|teams| teams.paths());
@@ -144,7 +138,7 @@ async fn retention_plan(node: web::Data<Node>, request: HttpRequest) -> Result<H
     responses((status = 200, body = RetentionPlan), (status = 400, description = "The document is invalid")),
 ))]
 #[post("/api/v1/retention/preview")]
-async fn preview_retention(
+pub(super) async fn preview_retention(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -275,7 +269,7 @@ async fn plan_of(
 /// Deletes the tags and scans that no retention rule keeps, without waiting for the leader to do it.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = RetentionReport), (status = 503, description = "No quorum"))))]
 #[post("/api/v1/retention/run")]
-async fn run_retention(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn run_retention(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     node.consensus.read_barrier().await?;
     let deleted = node.maintenance.delete_expired_tags().await?;
     let deleted_scans = node.inspector.delete_old_scans().await?;

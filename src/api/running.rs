@@ -9,7 +9,6 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::documents::{documents_in, refused};
-use super::routes::Routes;
 use crate::admission::workloads::StoppedImage;
 #[cfg(test)]
 use crate::admission::workloads::{Exposure, RunningImages};
@@ -28,11 +27,6 @@ use crate::values::registry_host::registry_of;
 
 /// The maximum size of a request to fetch an image, in bytes.
 const FETCH_MAX: u64 = 64 << 10;
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(list_running).service(search_running).service(fetch_running).service(preview_documents);
-}
 
 /// An image to store.
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,7 +62,7 @@ pub(crate) struct StoppedImages {
     responses((status = 200, body = RunningImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[get("/api/v1/running")]
-async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let mirrored = query_all(&request, "mirrored").iter().map(|host| registry_of(host)).collect::<Result<Vec<_>, _>>();
     let mirrored = mirrored.map_err(|invalid| refused(format_args!("mirrored: {invalid}")))?;
     let freshness = node.catch_up().await?;
@@ -88,7 +82,7 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     responses((status = 200, body = Exposure), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[get("/api/v1/running/search")]
-async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let question = match (query(&request, "cve"), query(&request, "package"), query(&request, "severity")) {
         (None, None, Some(word)) => {
             Question::severity(&word).map_err(|reason| refused(format_args!("severity: {reason}")))?
@@ -116,7 +110,7 @@ async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<H
     responses((status = 204, description = "Stored, as far as quotas allow"), (status = 429, body = Object, description = "The upstream limits pulls")),
 ))]
 #[post("/api/v1/running/fetch")]
-async fn fetch_running(
+pub(super) async fn fetch_running(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -139,7 +133,7 @@ async fn fetch_running(
     responses((status = 200, body = StoppedImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[post("/api/v1/running/preview")]
-async fn preview_documents(
+pub(super) async fn preview_documents(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,

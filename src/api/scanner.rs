@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::documents::refused;
 use super::image_names::NamedImage;
-use super::routes::Routes;
 use crate::admission::scan_verdict::AwaitedImage;
 #[cfg(test)]
 use crate::admission::scan_verdict::ScanVerdict;
@@ -33,11 +32,6 @@ const BODY_MAX: u64 = 64 << 10;
 /// How long the status waits for the lists of Kubernetes.
 const LISTS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(scanner_status).service(scan_verdict).service(scan_news).service(scan_round).service(scan_order);
-}
-
 /// The state of the scanner.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -52,7 +46,7 @@ pub(crate) struct ScannerStatus {
 /// Says whether the scanner works, and how well the images of pods and workloads are scanned.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = ScannerStatus))))]
 #[get("/api/v1/scanner")]
-async fn scanner_status(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn scanner_status(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let rules = node.admission.image_rules().await?;
     let heard = last_report(&node).await;
@@ -78,7 +72,7 @@ async fn scanner_status(node: web::Data<Node>) -> Result<HttpResponse, HttpError
     responses((status = 200, body = ScanVerdict), (status = 404, body = Object, description = "There is no such image")),
 ))]
 #[get("/api/v1/scanner/verdict")]
-async fn scan_verdict(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn scan_verdict(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let image = NamedImage::in_query(&node, &request).await?;
     let namespace = query(&request, "namespace").map(String::from);
@@ -104,7 +98,7 @@ async fn scan_verdict(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
 /// For the scanner: takes its report, and waits up to 15 seconds until an image is pushed, cached or denied.
 #[cfg_attr(test, utoipa::path(request_body = Object, responses((status = 200, body = Object))))]
 #[post("/api/v1/scanner/news")]
-async fn scan_news(
+pub(super) async fn scan_news(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -127,7 +121,7 @@ async fn scan_news(
 /// For the scanner: lists a part of the images that are due in its daily round.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = Object))))]
 #[get("/api/v1/scanner/round")]
-async fn scan_round(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn scan_round(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let page = call(&node, &request).await?.round(query(&request, "after").map(String::from)).await?;
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &page))
 }
@@ -135,7 +129,7 @@ async fn scan_round(node: web::Data<Node>, request: HttpRequest) -> Result<HttpR
 /// For the scanner: says whether a manifest is due, and returns its dates of first sight.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = Object))))]
 #[get("/api/v1/scanner/order")]
-async fn scan_order(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn scan_order(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = query(&request, "repository").unwrap_or_default().parse()?;
     let digest = query(&request, "digest").unwrap_or_default().parse()?;
     let order = call(&node, &request).await?.order(ScanJob { repository, digest }).await?;

@@ -6,7 +6,6 @@ use actix_web::{HttpRequest, post, web};
 use flotilla_raft::clock::AHEAD_MAX_MS;
 use serde::{Deserialize, Serialize};
 
-use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::http::error::{Code, HttpError};
 use crate::http::operations::OperationNotes;
@@ -31,11 +30,6 @@ pub(crate) struct TimeReset {
     pub(crate) applied: bool,
 }
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(reset_time);
-}
-
 /// Sets the registry's time back to the clocks of the nodes. Everything that is dated later gets the present date.
 #[cfg_attr(test, utoipa::path(
     params(
@@ -49,7 +43,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     ),
 ))]
 #[post("/api/v1/cluster/reset-time")]
-async fn reset_time(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<TimeReset>, HttpError> {
+pub(super) async fn reset_time(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<TimeReset>, HttpError> {
     let Some(client_time) = query(&request, "now").and_then(|now| timestamp::parse(&now)) else {
         return Err(HttpError::bad_request(
             Code::Unsupported,

@@ -6,7 +6,6 @@ use actix_web::http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, get, post, web};
 use serde::Serialize;
 
-use super::routes::Routes;
 use crate::access::token::Scopes;
 use crate::access::{Client, Login, LoginError};
 use crate::http::body::read_body;
@@ -26,11 +25,6 @@ const EXPIRES_IN_ONCE: u64 = 3600;
 
 /// The maximum size of a login form, in bytes.
 const FORM_MAX: u64 = 64 << 10;
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(get_token).service(post_token);
-}
 
 /// An access token.
 #[derive(Debug, Serialize)]
@@ -65,7 +59,7 @@ struct Form {
     responses((status = 200, body = IssuedToken), (status = 401, description = "Wrong name or password")),
 ))]
 #[get("/token")]
-async fn get_token(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn get_token(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let connection = connection(&request)?;
     let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     if authorization.is_some() {
@@ -85,7 +79,7 @@ async fn get_token(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRe
     responses((status = 200, body = IssuedToken), (status = 401, description = "Wrong name or password")),
 ))]
 #[post("/token")]
-async fn post_token(
+pub(super) async fn post_token(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,

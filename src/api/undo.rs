@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::access::full_name;
 use super::documents::refused;
-use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::documents::scanner::SCANNER;
@@ -34,11 +33,6 @@ const BODY_MAX: u64 = 16 << 10;
 
 /// The most repositories in a list, and the most tags of an undo that the audit log names.
 const LIST_MAX: usize = 1000;
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(undo_changes).service(list_deleted).service(restore_repository);
-}
 
 /// The changes to take back.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -114,7 +108,7 @@ impl UndoRequest {
     )
 ))]
 #[post("/api/v1/undo")]
-async fn undo_changes(
+pub(super) async fn undo_changes(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -224,7 +218,7 @@ pub(crate) struct RestorableRepository {
     responses((status = 200, body = DeletedRepositories)),
 ))]
 #[get("/api/v1/deleted-repositories")]
-async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let after = query(&request, "after").map(|name| name.parse::<RepositoryName>()).transpose()?;
     let freshness = node.catch_up().await?;
     let view = View::of(&request)?;
@@ -253,7 +247,7 @@ async fn list_deleted(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     responses((status = 200, body = UndoReport), (status = 404, description = "It is not deleted, or no longer kept")),
 ))]
 #[post("/api/v1/deleted-repositories/{repository:.+}/restore")]
-async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn restore_repository(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let report = restore(&node, &Repository::of(&request)?, false, None).await?;
     Ok(respond(&node, &request, &report))
 }
