@@ -24,7 +24,6 @@ use crate::documents::account_changes::{self, RevokedBy};
 use crate::documents::parse_stored;
 use crate::documents::revocations::is_user;
 use crate::documents::teams::Team;
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
@@ -342,8 +341,7 @@ async fn body<T: DeserializeOwned>(
     payload: web::Payload,
     expected: &str,
 ) -> Result<T, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(request, payload, BODY_MAX).await?;
     let Object(value) = serde_json::from_slice(&body).map_err(|_| refused(format_args!("expected {expected}")))?;
     Ok(value)
 }

@@ -5,7 +5,6 @@ use flotilla_raft::json::Object;
 use serde::{Deserialize, Serialize};
 
 use super::documents::refused;
-use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::registry::maintenance::PlannedDeletion;
@@ -34,8 +33,7 @@ pub(super) async fn preview_deletion(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object::<PlannedDeletion>(deletion) = serde_json::from_slice(&body).map_err(refused)?;
     Ok(HttpResponse::Ok().json(DeletionPreview { warnings: warnings(&node, &request, deletion).await? }))
 }

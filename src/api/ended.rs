@@ -12,7 +12,6 @@ use super::account::AccountChanged;
 use super::documents::{change, refused, unavailable};
 use crate::documents::account_changes;
 use crate::documents::revocations::{is_user, revocation_time};
-use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::request::query;
@@ -105,8 +104,7 @@ pub(super) async fn add_revocations(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object(EndedAccounts { accounts }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"accounts\": […]}}: {error}")))?;
     let mut records = RevocationRecords::new();

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
-use crate::http::body::read_body;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
@@ -162,8 +161,7 @@ pub(super) async fn restore_roles(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, ROLES_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, ROLES_MAX).await?;
     let Object(roles) = serde_json::from_slice(&body).map_err(refused)?;
     node.second_sites.restore_roles(roles).await?;
     Ok(HttpResponse::NoContent().finish())

@@ -7,7 +7,6 @@ use flotilla_raft::{DocumentKind, DocumentName};
 
 use super::documents::refused;
 use crate::documents::access::Permission;
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
@@ -77,9 +76,8 @@ pub(super) async fn put_report(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let name = permitted(&request, &name)?;
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
-    let _memory = node.oci.memory_for(body.len() * COMPARE_MEMORY).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
+    let _parsed = node.oci.memory_for(body.len() * COMPARE_MEMORY).await?;
     let Object::<ClusterReport>(report) = blocking_http(move || serde_json::from_slice(&body).map_err(refused)).await?;
     let receipt = node.maintenance.reporters().receive(&name, report).await?;
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &receipt))

@@ -16,7 +16,6 @@ use crate::documents::Document;
 use crate::documents::access::Permission;
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::documents::policy::Policy;
-use crate::http::body::read_body;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
 use crate::http::revision::at_revision;
@@ -115,8 +114,7 @@ pub(super) async fn fetch_running(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, FETCH_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, FETCH_MAX).await?;
     let Object(WantedImage { image, digests }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"image\": NAME}}: {error}")))?;
     let image =

@@ -12,7 +12,6 @@ use crate::admission::scan_verdict::AwaitedImage;
 #[cfg(test)]
 use crate::admission::scan_verdict::ScanVerdict;
 use crate::admission::workloads::RunningScans;
-use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::request::query;
@@ -103,8 +102,7 @@ pub(super) async fn scan_news(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let NewsRequest { mut report, waits, cursor } = serde_json::from_slice(&body).map_err(refused)?;
     check_key(&node, &request).await?;
     if report.rules < OUTCOME_RULES && node.consensus.level() >= level::PROVEN_SCANS {

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::propose;
 use crate::access::audit::{AuditOperation, AuditVerb};
-use crate::http::body::read_body;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -151,8 +150,7 @@ pub(super) async fn roll_back_tag(
 ) -> Result<HttpResponse, HttpError> {
     let (repository, tag) = parsed(&request, path)?;
     let condition = condition::of(&request)?;
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object(Rollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("expected {{\"revision\": N}}: {error}")))?;
     let MovedTag { revision, digest } = roll_back(&node, &request, &repository, tag, revision, condition).await?;

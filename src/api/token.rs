@@ -8,7 +8,6 @@ use serde::Serialize;
 
 use crate::access::token::Scopes;
 use crate::access::{Client, Login, LoginError};
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
 use crate::http::record::HandlerNotes;
@@ -85,8 +84,7 @@ pub(super) async fn post_token(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let connection = connection(&request)?;
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, FORM_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, FORM_MAX).await?;
     let mut form = Form::default();
     for (name, value) in form_urlencoded::parse(&body) {
         match &*name {

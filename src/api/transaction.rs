@@ -15,7 +15,6 @@ use super::propose;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::cache::RESTORING_ACTOR;
 use crate::documents::access::Permission;
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
@@ -108,8 +107,7 @@ pub(super) async fn transact(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object(transaction): Object<Transaction> =
         serde_json::from_slice(&body).map_err(|error| refused(error.to_string()))?;
     let Transaction { changes, dry_run } = transaction;

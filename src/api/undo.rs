@@ -13,7 +13,6 @@ use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::documents::scanner::SCANNER;
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::guard::check_again;
@@ -113,8 +112,7 @@ pub(super) async fn undo_changes(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object::<UndoRequest>(asked) = serde_json::from_slice(&body).map_err(refused)?;
     let notes = OperationNotes::of(&request);
     notes.set_dry_run(asked.dry_run);

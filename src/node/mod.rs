@@ -10,7 +10,9 @@ pub(crate) mod scanning;
 
 use std::sync::Arc;
 
-use actix_web::web::Data;
+use actix_web::HttpRequest;
+use actix_web::web::{Data, Payload};
+use bytes::Bytes;
 use flotilla_raft::{Consensus, Tasks};
 
 use crate::access::Access;
@@ -24,10 +26,12 @@ use crate::documents::in_force::InForce;
 use crate::documents::registry_names::RegistryNames;
 use crate::events::hooks::Hooks;
 use crate::events::watch::Watches;
+use crate::http::body::read_body;
 use crate::http::certificate::PortCertificate;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::http::guard::Guard;
+use crate::http::memory::Share;
 use crate::http::mirror::Mirror;
 use crate::http::readiness::Readiness;
 use crate::http::record::RequestMetrics;
@@ -200,5 +204,17 @@ impl Node {
     /// See [`Freshness::catch_up`].
     pub(crate) async fn catch_up(&self) -> Result<Freshness, HttpError> {
         Freshness::catch_up(&self.consensus).await
+    }
+
+    /// Reads a whole request body, as [`read_body`] does. The share reserves its memory until it is dropped.
+    pub(crate) async fn read_body(
+        &self,
+        request: &HttpRequest,
+        payload: Payload,
+        limit: u64,
+    ) -> Result<(Bytes, Share), HttpError> {
+        let mut memory = self.oci.bodies.share();
+        let body = read_body(request, payload, limit, self.config.body_timeout, &mut memory).await?;
+        Ok((body, memory))
     }
 }

@@ -11,7 +11,6 @@ use maud::{Markup, html};
 use sha2::{Digest as _, Sha256};
 
 use super::addresses::public_url;
-use crate::http::body::read_body;
 use crate::http::cookies::Cookie;
 use crate::http::error::{Code, HttpError};
 use crate::http::route::is_action;
@@ -73,8 +72,7 @@ pub(super) async fn fields(
     request: &HttpRequest,
     payload: web::Payload,
 ) -> Result<HashMap<String, String>, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(request, payload, FORM_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(request, payload, FORM_MAX).await?;
     Ok(form_urlencoded::parse(&body).into_owned().collect())
 }
 

@@ -19,7 +19,6 @@ use uuid::Uuid;
 
 use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
@@ -116,8 +115,7 @@ pub(super) async fn promote(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object(promotions) = serde_json::from_slice(&body).map_err(refused)?;
     let promoted = promote_images(&node, &request, promotions, &[]).await?;
     Ok(at_revision(promoted.revision, Freshness::Current, &promoted))
