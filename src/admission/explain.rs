@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::http::StatusCode;
 use flotilla_raft::RepositoryName;
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -237,7 +236,7 @@ impl Admission {
         if client.may(Permission::Audit, None) {
             return Ok(());
         }
-        let denied = |message: String| Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        let denied = |message: String| Err(HttpError::forbidden(message));
         if client.is_stranger() {
             return denied("asking about policies needs an account of this registry".to_owned());
         }

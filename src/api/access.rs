@@ -1,6 +1,5 @@
 //! Explains the access rules.
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use flotilla_raft::{Actor, DocumentKind, DocumentName, RepositoryName};
 use serde::{Deserialize, Serialize};
@@ -61,7 +60,7 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
     let may_audit = asking.may(Permission::Audit, None);
     if !is_self && !may_audit {
         let message = format!("{} may only ask about itself: others need the permission audit", asking.name());
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        return Err(HttpError::forbidden(message));
     }
     let needed = permission(request)?;
     let repository = repository(request)?;
@@ -127,7 +126,7 @@ async fn explain_to_owner(node: &Node, request: &HttpRequest, asking: &Client) -
     if needed > Permission::Manage || !repository.as_ref().is_some_and(|name| paths.contains(name)) {
         let message =
             format!("as an owner, you can ask whether others may pull, push or manage a repository in {paths}");
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        return Err(HttpError::forbidden(message));
     }
 
     let Explained { reason, rule, team, .. } =

@@ -188,7 +188,7 @@ pub(super) async fn change_password(
     node.consensus.read_barrier().await?;
     let document = DocumentName::new(DocumentKind::User, name)?;
     let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
-    let wrong = || HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "the current password is wrong");
+    let wrong = || HttpError::forbidden("the current password is wrong");
     let (revision, text) = stored.ok_or_else(wrong)?;
     match node.guard.access().log_in(name, &current, connection(&request)?.address).await {
         Ok(verified) if verified.login == Login::Password => {}

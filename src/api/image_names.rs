@@ -1,6 +1,5 @@
 //! Finds the image that a person names, as in `team/app:v1` or `registry.example.com/team/app@sha256:0123456789ab`.
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, web};
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
@@ -151,7 +150,7 @@ pub(super) fn denied(client: &Client, needed: Permission, repository: &Repositor
     if client.is_anonymous() {
         return HttpError::unauthorized(format!("log in to {needed} {repository}"));
     }
-    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, client.refusal(needed, Some(repository)))
+    HttpError::forbidden(client.refusal(needed, Some(repository)))
 }
 
 /// The manifest that a name stands for.

@@ -1,13 +1,12 @@
 //! The HTTP API for the reports of other Kubernetes clusters.
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
 
 use super::documents::refused;
 use crate::documents::access::Permission;
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
@@ -94,5 +93,5 @@ fn permitted(request: &HttpRequest, name: &str) -> Result<DocumentName, HttpErro
         "{} may not report for {name}; check --cluster, or let an administrator add it to `clusters` in the access rule",
         client.name()
     );
-    Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+    Err(HttpError::forbidden(message))
 }

@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fmt;
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, delete, get, web};
 use bytesize::ByteSize;
 use clap::ValueEnum;
@@ -387,7 +386,7 @@ pub(super) async fn delete_repository(node: web::Data<Node>, request: HttpReques
     if erases && !client(&request)?.may(Permission::Admin, None) {
         let message =
             "erasing a repository needs the permission admin: delete it without erasing, or ask an administrator";
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        return Err(HttpError::forbidden(message));
     }
     let account = client(&request)?.name().to_string();
     if erases && let Some(revision) = node.second_sites.erase_history(repository.name(), &account).await? {

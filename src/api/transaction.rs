@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
 use flotilla_raft::command::{ImportedTag, RestoreAction};
 use flotilla_raft::json::{Object, objects};
@@ -10,12 +9,13 @@ use flotilla_raft::{Command, Condition, Refusal, TagChange, actor};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
+use super::documents::refused;
 use super::image_names::denied;
 use super::propose;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::cache::RESTORING_ACTOR;
 use crate::documents::access::Permission;
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
@@ -155,7 +155,7 @@ async fn change_in_order(
             operations.swap(0, number);
             notes.set(operations);
             let message = client.refusal(needed, Some(repository));
-            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message).in_change(number as u32));
+            return Err(HttpError::forbidden(message).in_change(number as u32));
         }
         if digest.is_some() && restore.is_none() {
             node.fetcher.check_push(repository).map_err(|error| error.in_change(number as u32))?;
@@ -265,10 +265,6 @@ impl Change {
 
 fn odd_condition() -> HttpError {
     refused("use either if_match with \"*\" or a digest in double quotes, or if_none_match with \"*\"".into())
-}
-
-fn refused(message: String) -> HttpError {
-    HttpError::bad_request(Code::Unsupported, message)
 }
 
 #[cfg(test)]

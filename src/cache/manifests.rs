@@ -14,7 +14,7 @@ use super::age::AgeKey;
 use super::single_flight::RunningOnce;
 use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
 use crate::cache::client::{Fault, RemoteError, RemoteManifest};
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::process::blocking::blocking;
 use crate::registry::image::{Manifest, is_index};
@@ -421,7 +421,7 @@ impl Fetcher {
                 || !self.make_room(&cached.repository, &digest, size).await?
             {
                 let message = format!("a quota leaves no room for it in {}", cached.repository);
-                return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+                return Err(HttpError::forbidden(message));
             }
             let media_type = media_type.clone();
             let body = body.clone().into();

@@ -34,7 +34,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actix_web::http::StatusCode;
 use flotilla_raft::{Actor, Consensus, Member, RepositoryName, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use parking_lot::Mutex;
@@ -45,7 +44,7 @@ use crate::blobs::{Blobs, placement};
 use crate::cache::client::{Metrics, Observed, RemoteClient, RemoteError, RemoteRepository};
 use crate::documents::in_force::Upstreams;
 use crate::documents::upstreams::Upstream;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::peers::client::PeerError;
 use crate::process::config::Config;
 use crate::registry::maintenance::Maintenance;
@@ -244,7 +243,7 @@ impl Fetcher {
     pub(crate) fn check_push(&self, repository: &RepositoryName) -> Result<(), HttpError> {
         let Some(Cached { upstream, .. }) = self.cached(repository)? else { return Ok(()) };
         let message = format!("{repository} holds images of {}: push to another repository", upstream.registry());
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+        Err(HttpError::forbidden(message))
     }
 
     /// The upstream of a repository; `None` if it has none.

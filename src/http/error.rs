@@ -114,9 +114,14 @@ impl HttpError {
         Self::new(StatusCode::UNAUTHORIZED, Code::Unauthorized, message)
     }
 
+    /// 403: the client may not do this.
+    pub(crate) fn forbidden(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
+    }
+
     /// 403 for an image that is blocked or in its cooldown.
     pub(crate) fn withheld(message: impl Into<String>) -> Self {
-        Self { is_withheld: true, ..Self::new(StatusCode::FORBIDDEN, Code::Denied, message) }
+        Self { is_withheld: true, ..Self::forbidden(message) }
     }
 
     /// Whether this error is [`Self::withheld`].
@@ -335,7 +340,7 @@ impl From<LoginError> for HttpError {
             | LoginError::RestoreEnded
             | LoginError::InvalidToken
             | LoginError::Malformed => Self::unauthorized(message),
-            LoginError::SignOn(_) | LoginError::NoSession => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
+            LoginError::SignOn(_) | LoginError::NoSession => Self::forbidden(message),
             LoginError::TooManyFailures(wait) => {
                 Self::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message)
                     .header(RETRY_AFTER, decimal(wait.as_secs()))
@@ -359,18 +364,16 @@ impl From<Refusal> for HttpError {
             Refusal::TagImmutable { .. } => {
                 let message =
                     format!("{message}: it cannot be moved or deleted, so push a new image under another tag");
-                Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
+                Self::forbidden(message)
             }
             Refusal::Followed { .. } | Refusal::DocumentCopied { .. } | Refusal::Blocked { .. } => {
-                Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
+                Self::forbidden(message)
             }
+            Refusal::DocumentsFull { .. } | Refusal::BlocksFull { .. } => Self::forbidden(message),
             Refusal::MediaTypeDiffers { .. } => Self::bad_request(Code::ManifestInvalid, message),
             Refusal::DocumentUnknown { .. } => Self::not_found(Code::Unsupported, message),
             Refusal::DocumentChanged { .. } | Refusal::RepositoryChanged | Refusal::NotNew => {
                 Self::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message)
-            }
-            Refusal::DocumentsFull { .. } | Refusal::BlocksFull { .. } => {
-                Self::new(StatusCode::FORBIDDEN, Code::Denied, message)
             }
             Refusal::InChange { number, refusal } => Self::from(*refusal).in_change(number),
             Refusal::NodeUnknown => Self::not_found(Code::Unsupported, message),
@@ -399,7 +402,7 @@ impl From<Refusal> for HttpError {
                      {limit} of deleted images are not counted, and unfinished pushes count for an hour"
                 );
                 let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
-                Self::new(StatusCode::FORBIDDEN, Code::Denied, message).detail(detail)
+                Self::forbidden(message).detail(detail)
             }
             Refusal::HoldersGone
             | Refusal::PromiseExpired
@@ -465,9 +468,6 @@ impl From<PayloadError> for HttpError {
         match error {
             PayloadError::Incomplete(_) | PayloadError::Io(_) => Self::cut_short(),
             PayloadError::Overflow => Self::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, error.to_string()),
-            PayloadError::EncodingCorrupted | PayloadError::UnknownLength => {
-                Self::bad_request(Code::SizeInvalid, error.to_string())
-            }
             // The enum is non-exhaustive. Errors that actix-web adds will concern the body too.
             _ => Self::bad_request(Code::SizeInvalid, error.to_string()),
         }

@@ -13,7 +13,7 @@ use actix_web::error::InternalError;
 use actix_web::http::header::{
     AUTHORIZATION, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, USER_AGENT, X_CONTENT_TYPE_OPTIONS,
 };
-use actix_web::http::{ConnectionType, Method, StatusCode};
+use actix_web::http::{ConnectionType, Method};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _, web};
 use bytes::Bytes;
@@ -106,7 +106,7 @@ pub(crate) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> 
             || guard.access.role(&client.identity, permission, repository.as_ref()).await?.is_some();
         if !is_permitted {
             let message = format!("{} may not do this any more", client.name());
-            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+            return Err(HttpError::forbidden(message));
         }
     }
     request.extensions_mut().insert(client);

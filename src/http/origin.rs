@@ -9,9 +9,9 @@ use actix_web::http::header::{
     ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
     ACCESS_CONTROL_REQUEST_METHOD, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, VARY,
 };
-use actix_web::http::{Method, StatusCode, Uri, uri::Authority};
+use actix_web::http::{Method, Uri, uri::Authority};
 
-use super::error::{Code, HttpError};
+use super::error::HttpError;
 use crate::process::config::Config;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -46,7 +46,7 @@ impl Origins {
         }
         let message =
             "web pages from other origins may not change anything here; allow them with the option cors_origins";
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+        Err(HttpError::forbidden(message))
     }
 
     /// Refuses a form for our pages with 403 if another site has sent it, even a site in `cors_origins`. The host in
@@ -58,7 +58,7 @@ impl Origins {
             (None, None) => true,
         };
         if !is_own {
-            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this form was sent by another site"));
+            return Err(HttpError::forbidden("this form was sent by another site"));
         }
         Ok(())
     }
@@ -74,7 +74,7 @@ impl Origins {
         } else {
             return Ok(());
         };
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+        Err(HttpError::forbidden(message))
     }
 
     /// Whether the page was served under the name by which it now calls this node.

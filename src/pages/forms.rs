@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::addresses::public_url;
 use crate::http::cookies::Cookie;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::http::route::is_action;
 use crate::node::Node;
 use crate::peers::secret::KeyPurpose;
@@ -61,7 +60,7 @@ pub(super) async fn checked_fields(
     };
     if !is_right {
         let message = "this form does not belong to your session: load the page again";
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        return Err(HttpError::forbidden(message));
     }
     Ok(fields)
 }

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::fmt;
 
 use actix_web::HttpRequest;
-use actix_web::http::StatusCode;
 use flotilla_raft::{ManifestRecord, Refusal, Tag};
 use flotilla_storage::Digest;
 
@@ -12,7 +11,7 @@ use crate::admission::explain::{AskedPod, PlannedImage};
 use crate::api::documents::refused;
 use crate::api::image_names::NamedImage;
 use crate::documents::access::Permission;
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::header;
 use crate::node::Node;
 use crate::registry::image::{ImageGraph, Manifest, OmittedPart, Pointer, may_configure_container};
@@ -215,7 +214,9 @@ impl PromotionPlan {
         let source = &self.route.source;
         match source.repository.content(Item::KeptManifest(digest), Purpose::Copy)? {
             Some(Handout::Granted(grant)) => Ok(grant),
-            Some(Handout::Blocked) => Err(forbidden(format!("{}: {digest} has just been blocked", source.name))),
+            Some(Handout::Blocked) => {
+                Err(HttpError::forbidden(format!("{}: {digest} has just been blocked", source.name)))
+            }
             None => Err(HttpError::manifest_unknown(digest)),
         }
     }
@@ -223,7 +224,7 @@ impl PromotionPlan {
     pub(super) fn check_not_blocked(&self, node: &Node) -> Result<(), HttpError> {
         for part in &self.parts {
             if let Some(refusal) = node.oci.block_refusal(part)? {
-                return Err(forbidden(format!("{}: {refusal}", self.route.source.name)));
+                return Err(HttpError::forbidden(format!("{}: {refusal}", self.route.source.name)));
             }
         }
         Ok(())
@@ -259,7 +260,7 @@ impl PromotionPlan {
             let verdict = format!("{} {}", self.route, found.verdict(namespace));
             if !found.allowed {
                 let reason = found.first_finding().map(|(_, finding)| format!(" In detail: {}.", finding.reason));
-                return Err(forbidden(format!(
+                return Err(HttpError::forbidden(format!(
                     "{verdict}{} {}",
                     reason.unwrap_or_default(),
                     found.coverage(namespace)
@@ -273,10 +274,6 @@ impl PromotionPlan {
         }
         Ok(())
     }
-}
-
-fn forbidden(message: String) -> HttpError {
-    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message)
 }
 
 /// The manifests of an image in its repository.

@@ -156,7 +156,7 @@ impl From<RemoteError> for HttpError {
         let retry_after = retry_after.and_then(|value| HeaderValue::try_from(value).ok());
         let error = match status {
             403 if is_withheld => Self::withheld(message),
-            403 => Self::new(StatusCode::FORBIDDEN, Code::Denied, message),
+            403 => Self::forbidden(message),
             404 => Self::not_found(Code::ManifestUnknown, message),
             429 => Self::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, message),
             500 => Self::internal(),

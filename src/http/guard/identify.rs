@@ -141,7 +141,7 @@ impl Guard {
         {
             return Err(HttpError::not_found(Code::Denied, client.refusal(needed, repository)));
         }
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, client.refusal(needed, repository)))
+        Err(HttpError::forbidden(client.refusal(needed, repository)))
     }
 
     /// Tells the error page for an unknown address who is looking at it, so that it has the usual navigation. This checks
@@ -180,7 +180,7 @@ impl Guard {
         self.access.refusals().note("plain HTTP", reason, remedy.to_owned());
         let message = "logging in needs HTTPS, or anyone on the network could read the password: use https://, add the TLS \
                        proxy to trusted_proxies, or set auth = insecure";
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+        Err(HttpError::forbidden(message))
     }
 
     /// The scheme, host and port that the client used; `None` if it sent no valid host.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, ResponseError as _};
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{DocumentKind, DocumentName, RepositoryName, Tag};
@@ -15,7 +14,7 @@ use crate::access::Client;
 use crate::api::documents::editing;
 use crate::cache::Fetcher;
 use crate::documents::access::Permission;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::http::guard::checked_repository;
 use crate::http::request::client;
 use crate::node::Node;
@@ -163,21 +162,24 @@ impl Offers {
 /// # Errors
 /// 401 for an anonymous client, 403 for other refusals, and a server error if the state cannot be read.
 pub(super) async fn check_enabled(request: &HttpRequest) -> Result<(), HttpError> {
-    let denied = |message: &str| HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message);
     let client = client(request)?;
     if client.is_anonymous() {
         return Err(HttpError::unauthorized("log in first"));
     }
     // A browser sends a password for Basic authentication by itself, whichever site has made it send the request.
     if !client.has_session() && !client.is_unrestricted() {
-        return Err(denied("changes in the web UI need a session: log in on the login page, or use the CLI"));
+        return Err(HttpError::forbidden(
+            "changes in the web UI need a session: log in on the login page, or use the CLI",
+        ));
     }
     let view = View::of(request)?;
     match blocking(move || view.allows_page_actions()).await?? {
         Some(true) => Ok(()),
-        Some(false) => Err(denied("the settings of this registry do not allow changes in the web UI: use the CLI")),
-        None => {
-            Err(denied("the web UI cannot change anything, because this release cannot read the settings: use the CLI"))
+        Some(false) => {
+            Err(HttpError::forbidden("the settings of this registry do not allow changes in the web UI: use the CLI"))
         }
+        None => Err(HttpError::forbidden(
+            "the web UI cannot change anything, because this release cannot read the settings: use the CLI",
+        )),
     }
 }

@@ -1,6 +1,5 @@
 //! Promotes an image to another repository or tag.
 
-use actix_web::http::StatusCode;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
 use maud::{Markup, html};
@@ -10,7 +9,7 @@ use super::kinds::PageAction;
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid};
 use crate::api::promotions::{Promoted, PromotedImage, Promotion, Promotions, promote_images};
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::pages::{addresses, ui};
 use crate::registry::image::ImageName;
 use crate::registry::view::{Repository, View};
@@ -109,7 +108,7 @@ fn source(step: &ActionStep<'_>) -> Result<String, HttpError> {
 fn place(step: &ActionStep<'_>, target: &str) -> Result<(Repository, Tag), HttpError> {
     let (repository, tag) = target.split_once(':').ok_or_else(|| invalid("the target has no tag"))?;
     let Some(found) = View::of(step.request)?.repository(repository.parse()?) else {
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, format!("you may not push to {repository}")));
+        return Err(HttpError::forbidden(format!("you may not push to {repository}")));
     };
     Ok((found, tag.parse()?))
 }

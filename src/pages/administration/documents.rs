@@ -1,7 +1,6 @@
 //! The list of the documents, and the page of one with its versions. Accounts are left out: they contain hashes of passwords.
 
 use actix_web::HttpRequest;
-use actix_web::http::StatusCode;
 use flotilla_raft::{DocumentKind, DocumentName, DocumentVersion, Registry};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
@@ -140,7 +139,7 @@ pub(super) async fn one(node: &Node, registry: Registry, name: &str, url: &str) 
     let name: DocumentName = name.parse().map_err(|_| unknown())?;
     if is_account(&name) {
         let message = "accounts are not shown here, because they contain hashes of passwords";
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        return Err(HttpError::forbidden(message));
     }
     let wanted = name.clone();
     let versions = blocking_http(move || read_versions(&registry, &wanted)).await?;

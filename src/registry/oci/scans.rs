@@ -1,13 +1,12 @@
 //! How the Distribution API treats the scanner: its reads are no pulls, and its repositories only take scans.
 
 use actix_web::HttpRequest;
-use actix_web::http::StatusCode;
 use actix_web::http::header::USER_AGENT;
 use flotilla_raft::ManifestPut;
 use flotilla_raft::command::INLINE_BODY_MAX;
 
 use crate::documents::scanner::SCANNER;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::http::request::{client, header};
 use crate::registry::image::Manifest;
 
@@ -42,5 +41,5 @@ pub(super) fn check(put: &ManifestPut, bytes: &[u8]) -> Result<(), HttpError> {
     }
     let message =
         format!("{} only takes the results of `flotilla scanner run`: use another repository", put.repository);
-    Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+    Err(HttpError::forbidden(message))
 }

@@ -10,7 +10,6 @@ mod team;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use flotilla_raft::pull_counts::PullCounts;
 use flotilla_raft::rules::Quota;
@@ -26,7 +25,7 @@ use crate::documents::access::{AccessRules, Permission};
 use crate::documents::in_force::{DocumentError, InForce};
 use crate::documents::registry_names::RegistryNames;
 use crate::documents::retention::RetentionRules;
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::http::guard::Guard;
 use crate::http::record::ContentNotes;
 use crate::http::request::client;
@@ -129,7 +128,7 @@ impl View {
         if self.client.may(Permission::Audit, None) {
             return Ok(self.registry.clone());
         }
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "this needs the permission audit"))
+        Err(HttpError::forbidden("this needs the permission audit"))
     }
 
     /// The state, for a replica that only reads the repositories in `scope`. The replica gets all of them or nothing,
@@ -145,7 +144,7 @@ impl View {
             "{} may not follow {pattern}: an access rule must name this, or a path above it with /**",
             self.client.name()
         );
-        Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+        Err(HttpError::forbidden(message))
     }
 
     /// Opens a repository for a replica; `None` if `scope` does not cover the repository.
