@@ -617,10 +617,6 @@ impl Consensus {
         self.rules().fewest_replicas().map_or(self.replicas(), |rule| rule.min(self.replicas()))
     }
 
-    pub(crate) fn options(&self) -> &Options {
-        &self.inner.options
-    }
-
     /// Stops this node, because it needs another release.
     pub(crate) fn dismiss(&self, incompatible: StorageError) {
         let reason = incompatible.to_string();
@@ -657,26 +653,6 @@ impl Consensus {
     /// Whether openraft has stopped.
     pub(crate) fn has_ended(&self) -> bool {
         self.inner.raft.metrics().borrow_watched().running_state.is_err()
-    }
-
-    pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateStore> {
-        &self.inner.raft
-    }
-
-    pub(crate) fn removing(&self) -> &Mutex<()> {
-        &self.inner.removing
-    }
-
-    pub(crate) fn client(&self) -> &RaftClient {
-        &self.inner.client
-    }
-
-    pub(crate) fn metadata(&self) -> &StateRows {
-        &self.inner.metadata
-    }
-
-    pub(crate) fn receiving(&self) -> &Mutex<Receiving> {
-        &self.inner.receiving
     }
 
     /// The answer to a ping from the node `caller`.

@@ -212,14 +212,14 @@ impl Consensus {
             true
         });
 
-        let metrics = self.raft().metrics().borrow_watched().clone();
+        let metrics = self.inner.raft.metrics().borrow_watched().clone();
         let voters: BTreeSet<NodeId> = members.iter().filter(|member| member.voter).map(|member| member.id).collect();
         let last_heartbeat = match metrics.current_leader {
             Some(leader) if leader == id && voters.len() == 1 => Some(Duration::ZERO),
             Some(leader) if leader == id => metrics.last_quorum_acked.map(|at| at.elapsed()),
             _ => self.last_called_by_leader().map(|at| at.elapsed()),
         };
-        let election_time = self.options().election_max;
+        let election_time = self.inner.options.election_max;
         Signs {
             id,
             voters,

@@ -60,7 +60,7 @@ impl Consensus {
         let voters = members.iter().filter(|member| member.voter);
         let others = voters.clone().filter(|voter| voter.id != self.node_id());
         let asked = others.map(|other| {
-            self.client().call(&other.record.peer_address, Some(other.id), Call::Checksums, &(), ANSWER_TIMEOUT)
+            self.inner.client.call(&other.record.peer_address, Some(other.id), Call::Checksums, &(), ANSWER_TIMEOUT)
         });
         // A release with other checksums, or without any, refuses the call.
         let answers: Vec<Vec<(u64, u64)>> = join_all(asked).await.into_iter().flatten().collect();

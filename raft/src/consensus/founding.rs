@@ -52,7 +52,7 @@ impl Consensus {
     pub async fn search_cluster(&self, initial: usize, left_out: Option<&str>) -> Result<Search, String> {
         let own = self.identity();
         // The node need not ask itself.
-        let others = self.options().peers.iter().filter(|peer| **peer != own.record.peer_address);
+        let others = self.inner.options.peers.iter().filter(|peer| **peer != own.record.peer_address);
         let asked = others.map(|peer| async move { (peer, self.identity_of(peer, ASK_TIMEOUT).await) });
         let mut known = BTreeMap::from([(own.id, own.clone())]);
         let mut silent = Vec::new();
@@ -104,7 +104,7 @@ impl Consensus {
             let name = &other.record.name;
             // If the node does not answer, a later check reports that.
             let found: Result<Identity, String> =
-                self.client().call(at, Some(other.id), Call::Reach, address, ASK_TIMEOUT).await.ok()?;
+                self.inner.client.call(at, Some(other.id), Call::Reach, address, ASK_TIMEOUT).await.ok()?;
             let failure = match found {
                 Ok(found) if found.id == own => return None,
                 Ok(found) => format!("{} answers there", found.record.name),
@@ -142,7 +142,7 @@ impl Consensus {
     /// # Errors
     /// Fails if openraft refuses, for example because this node is not empty.
     pub async fn found(&self, nodes: BTreeMap<NodeId, NodeRecord>) -> Result<(), String> {
-        self.raft().initialize(nodes).await.map_err(|problem| problem.to_string())
+        self.inner.raft.initialize(nodes).await.map_err(|problem| problem.to_string())
     }
 
     /// Returns once the cluster has an id. Whichever node is the leader of a new cluster gives it one, so that it gets
@@ -169,12 +169,12 @@ impl Consensus {
         let _ = self.upgrade().await;
 
         // A recovered cluster is as old as its data.
-        let is_old = self.options().former_cluster.is_some_and(|former| former.get_version_num() != MARKED_VERSION);
+        let is_old = self.inner.options.former_cluster.is_some_and(|former| former.get_version_num() != MARKED_VERSION);
         let random = Uuid::new_v4();
         let cluster_id = if is_old { random } else { Uuid::new_v8(random.into_bytes()) };
-        let is_new = self.options().former_cluster.is_none();
+        let is_new = self.inner.options.former_cluster.is_none();
         let command = if is_new {
-            Command::Restore(Box::new(RestoreAction::Found { cluster_id, awaits: self.options().awaits_restore }))
+            Command::Restore(Box::new(RestoreAction::Found { cluster_id, awaits: self.inner.options.awaits_restore }))
         } else {
             Command::Found { cluster_id }
         };
@@ -196,7 +196,7 @@ impl Consensus {
         let mut others: BTreeMap<_, _> =
             members.into_iter().map(|other| (other.id, other.record.peer_address)).collect();
         if !self.is_member() {
-            let logged = self.raft().metrics().borrow_watched().membership_config.clone();
+            let logged = self.inner.raft.metrics().borrow_watched().membership_config.clone();
             others.extend(logged.nodes().map(|(id, record)| (*id, record.peer_address.clone())));
         }
         others.remove(&self.node_id());
@@ -215,12 +215,12 @@ impl Consensus {
         }
 
         let own = self.node_id();
-        let client = self.client();
+        let client = &self.inner.client;
         let members = self.other_members();
         let mut addresses: BTreeSet<&String> = members.iter().map(|(_, address)| address).collect();
         if !members.is_empty() {
             // If the members have moved since, only the configuration has their addresses.
-            addresses.extend(self.options().peers.iter());
+            addresses.extend(self.inner.options.peers.iter());
         }
         let asked = addresses.into_iter().map(async |address| {
             let pong: Pong = client.call(address, None, Call::Ping, &own, ASK_TIMEOUT).await.ok()?;
@@ -245,12 +245,12 @@ impl Consensus {
     async fn join(&self, peer: &str, cluster_id: Uuid) -> Result<(), String> {
         let id = self.node_id();
         let record = self.record().clone();
-        let levels = self.options().levels;
+        let levels = self.inner.options.levels;
         let request = JoinRequest { id, record, cluster_id, levels };
         let mut address = peer.to_owned();
         // A follower names the leader, which may change in the meantime.
         for _ in 0..JOIN_ATTEMPTS {
-            match self.client().call(&address, None, Call::Join, &request, ASK_TIMEOUT).await {
+            match self.inner.client.call(&address, None, Call::Join, &request, ASK_TIMEOUT).await {
                 Ok(JoinReply::Member(members)) => {
                     tracing::info!(%cluster_id, members = members.len(), "joined the cluster");
                     *self.inner.members_at_join.lock() = members;

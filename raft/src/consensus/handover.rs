@@ -110,10 +110,10 @@ impl Consensus {
     pub async fn hand_over(&self) {
         for _ in 0..HAND_OVER_ATTEMPTS {
             let Some(successor) = self.successor().await else { return };
-            if self.raft().trigger().transfer_leader(successor).await.is_err() {
+            if self.inner.raft.trigger().transfer_leader(successor).await.is_err() {
                 return;
             }
-            let mut watched = self.raft().metrics();
+            let mut watched = self.inner.raft.metrics();
             let own = self.node_id();
             let changed = watched.wait_until(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
             if matches!(tokio::time::timeout(HAND_OVER_TIMEOUT, changed).await, Ok(Ok(_))) {
@@ -128,7 +128,7 @@ impl Consensus {
     async fn successor(&self) -> Option<NodeId> {
         let mut best = None;
         for _ in 0..SUCCESSOR_CHECKS {
-            let metrics = self.raft().metrics().borrow_watched().clone();
+            let metrics = self.inner.raft.metrics().borrow_watched().clone();
             if metrics.current_leader != Some(self.node_id()) {
                 return None;
             }

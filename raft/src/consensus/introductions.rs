@@ -65,7 +65,7 @@ impl Consensus {
 
     /// The addresses whose nodes have only been reached through a hint for at least this long, each with that hint.
     pub fn hinted_for(&self, duration: Duration) -> Vec<(String, SocketAddr)> {
-        self.client().hints().older_than(duration)
+        self.inner.client.hints().older_than(duration)
     }
 
     /// Introduces this node to the others, or stops it if it is a copy.
@@ -75,7 +75,8 @@ impl Consensus {
         }
         let address = &self.record().peer_address;
         let others = self.other_addresses();
-        if let Err(reason) = introduce(self.client(), self.node_id(), address, &others, INTRODUCTION_TIMEOUT).await {
+        if let Err(reason) = introduce(&self.inner.client, self.node_id(), address, &others, INTRODUCTION_TIMEOUT).await
+        {
             self.stop_because(reason);
         }
         Ok(())
@@ -83,7 +84,7 @@ impl Consensus {
 
     /// Drops the hints that are no longer needed, or that no longer work.
     pub(super) async fn check_hints(self) -> Result<(), Infallible> {
-        let hints = self.client().hints();
+        let hints = self.inner.client.hints();
         join_all(hints.older_than(Duration::ZERO).iter().map(|(address, _)| self.answers(address))).await;
         hints.expire(VALID_FOR);
         Ok(())
@@ -103,7 +104,7 @@ impl Consensus {
             return None;
         }
         if self.answers(&address).await {
-            return self.client().call(&address, Some(id), Call::Ping, &self.node_id(), ANSWER_TIMEOUT).await.ok();
+            return self.inner.client.call(&address, Some(id), Call::Ping, &self.node_id(), ANSWER_TIMEOUT).await.ok();
         }
 
         let is_present = |voter| self.reachable(voter) || self.inner.introductions.lock().contains_key(&voter);
@@ -128,7 +129,7 @@ impl Consensus {
     fn other_addresses(&self) -> BTreeSet<String> {
         let mut others: BTreeSet<_> = self.other_members().into_iter().map(|(_, address)| address).collect();
         if others.is_empty() && self.is_empty() {
-            others.extend(self.options().peers.iter().cloned());
+            others.extend(self.inner.options.peers.iter().cloned());
         }
         others.remove(&self.record().peer_address);
         others
@@ -136,7 +137,7 @@ impl Consensus {
 
     /// Whether the node that advertises `address` answers under that name, or else at its hint. Updates the hint.
     async fn answers(&self, address: &str) -> bool {
-        let hints = self.client().hints();
+        let hints = self.inner.client.hints();
         let at_hint = async {
             let socket = hints.get(address)?;
             self.answers_at(&socket.to_string(), address).await.then_some(socket)
@@ -154,14 +155,14 @@ impl Consensus {
     /// Makes `socket` the hint for `address`, if the node that advertises `address` answers there.
     async fn try_hint(&self, address: &str, socket: SocketAddr) {
         if self.answers_at(&socket.to_string(), address).await {
-            self.client().hints().answered(address, socket);
+            self.inner.client.hints().answered(address, socket);
         }
     }
 
     /// Whether a node that advertises `address` answers at `target`. An old IP address may belong to another node by
     /// now.
     async fn answers_at(&self, target: &str, address: &str) -> bool {
-        let answer = self.client().call_at(target, None, Call::Identity, &(), ANSWER_TIMEOUT).await;
+        let answer = self.inner.client.call_at(target, None, Call::Identity, &(), ANSWER_TIMEOUT).await;
         answer.is_ok_and(|identity: Identity| identity.record.peer_address == address)
     }
 }

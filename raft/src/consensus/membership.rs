@@ -30,7 +30,7 @@ const ADDING_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 impl Consensus {
     /// Asks a node for its identity.
     pub(super) async fn identity_of(&self, address: &str, limit: Duration) -> Result<Identity, CallError> {
-        self.client().call(address, None, Call::Identity, &(), limit).await
+        self.inner.client.call(address, None, Call::Identity, &(), limit).await
     }
 
     /// Adds a node as a learner, if this node is the leader.
@@ -123,7 +123,7 @@ impl Consensus {
     pub(crate) async fn change(&self, change: ChangeMembers<NodeId, NodeRecord>) -> Result<(), String> {
         let mut attempt = 1;
         loop {
-            match self.raft().change_membership(change.clone(), true).await {
+            match self.inner.raft.change_membership(change.clone(), true).await {
                 // Another change came between the two steps of this one.
                 Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) if attempt < CHANGE_ATTEMPTS => {
                     attempt += 1;

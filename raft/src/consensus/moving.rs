@@ -112,7 +112,7 @@ impl Consensus {
     /// # Errors
     /// Returns what the operator has to do first.
     pub async fn confirm_move(&self) -> Result<Vec<NodeRecord>, String> {
-        let logged = self.raft().metrics().borrow_watched().membership_config.clone();
+        let logged = self.inner.raft.metrics().borrow_watched().membership_config.clone();
         if logged.voter_ids().next().is_none() {
             return Err("this node belongs to no cluster yet, so it has no move to confirm: ask a member".to_owned());
         }
@@ -142,7 +142,7 @@ impl Consensus {
             let was_held = if id == self.node_id() {
                 Ok(self.move_confirmed())
             } else {
-                self.client().call(&record.peer_address, Some(id), Call::ConfirmMove, &(), ANSWER_TIMEOUT).await
+                self.inner.client.call(&record.peer_address, Some(id), Call::ConfirmMove, &(), ANSWER_TIMEOUT).await
             };
             matches!(was_held, Ok(true)).then_some(record)
         });
@@ -192,7 +192,7 @@ impl Consensus {
         own_move.state = state;
         own_move.since = Instant::now();
         own_move.obstacle = None;
-        self.raft().runtime_config().elect(state != MoveState::Held);
+        self.inner.raft.runtime_config().elect(state != MoveState::Held);
     }
 
     /// Tells the others where this node is, if they may not know.
@@ -260,7 +260,7 @@ impl Consensus {
     /// Whether this node is the only member, so that no other member could follow both it and its original. An old copy
     /// from before the cluster grew also has itself as the only member, so the peers are asked as well.
     async fn is_only_member(&self, peers: &BTreeSet<String>) -> bool {
-        let logged = self.raft().metrics().borrow_watched().membership_config.clone();
+        let logged = self.inner.raft.metrics().borrow_watched().membership_config.clone();
         let Some(former) = logged.get_node(&self.node_id()) else { return false };
         if logged.nodes().count() != 1 {
             return false;
@@ -268,7 +268,7 @@ impl Consensus {
         if self.has_twin_at(self.node_id(), &former.peer_address, self.record()).await {
             return false;
         }
-        let Some((revision, _)) = members_with(self.client(), self.node_id(), peers).await else { return true };
+        let Some((revision, _)) = members_with(&self.inner.client, self.node_id(), peers).await else { return true };
         let last_index = self.status().log_index;
         revision <= last_index
     }
@@ -285,8 +285,8 @@ impl Consensus {
         }
 
         let is_unknown = |peer: &&String| members.iter().all(|member| member.record.peer_address != **peer);
-        let peers = self.options().peers.iter().filter(is_unknown);
-        let pongs = peers.map(|peer| self.client().call::<_, Pong>(peer, None, Call::Ping, &own, ANSWER_TIMEOUT));
+        let peers = self.inner.options.peers.iter().filter(is_unknown);
+        let pongs = peers.map(|peer| self.inner.client.call::<_, Pong>(peer, None, Call::Ping, &own, ANSWER_TIMEOUT));
         for pong in join_all(pongs).await.into_iter().flatten().filter(|pong| is_member(pong.id)) {
             self.inner.liveness.heard_elsewhere(pong, index);
         }
@@ -294,7 +294,7 @@ impl Consensus {
 
     /// This node's announcement; `None` if openraft has stopped.
     async fn announcement(&self, state: MoveState) -> Option<Announcement> {
-        let position = self.raft().with_raft_state(|state| {
+        let position = self.inner.raft.with_raft_state(|state| {
             let term = state.vote_ref().leader_id.term;
             let log_end = state.log_ids.last().map_or(0, |last| last.index);
             (term, log_end)
@@ -306,7 +306,7 @@ impl Consensus {
     /// Sends an announcement to these addresses, and returns the replies that arrive.
     async fn announce(&self, announcement: &Announcement, addresses: &BTreeSet<String>) -> Vec<AnnounceReply> {
         let call = async |address: &String| {
-            self.client().call(address, None, Call::Announce, announcement, DECISION_TIMEOUT).await
+            self.inner.client.call(address, None, Call::Announce, announcement, DECISION_TIMEOUT).await
         };
         join_all(addresses.iter().map(call)).await.into_iter().flatten().collect()
     }
@@ -317,7 +317,7 @@ impl Consensus {
         let members = self.other_members().into_iter().map(|(_, address)| address);
         let former = self.inner.routes.logged(self.node_id()).map(|record| record.peer_address);
         let announced = self.inner.routes.detours();
-        let configured = self.options().peers.iter().cloned();
+        let configured = self.inner.options.peers.iter().cloned();
         let all = members.chain(former).chain(announced).chain(configured);
         all.filter(|address| *address != self.record().peer_address).collect()
     }

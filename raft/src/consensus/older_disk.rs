@@ -109,7 +109,7 @@ impl Consensus {
     pub(super) fn follow_replication(&self) {
         let progress = self.inner.watches.progress.borrow().clone();
         self.inner.confirmed.follow(&progress.members, progress.members_revision);
-        let metrics = self.raft().metrics().borrow_watched().clone();
+        let metrics = self.inner.raft.metrics().borrow_watched().clone();
         let committed = metrics.cluster_committed.map_or(0, |log_id| log_id.index);
         for (id, matched) in metrics.replication.into_iter().flatten() {
             let matched_index = matched.map_or(0, |log_id| log_id.index);
@@ -125,10 +125,10 @@ impl Consensus {
         }
         let id = self.node_id();
         let others = self.other_members();
-        let synced = self.raft().watch_log_progress().get().and_then(|synced| synced.last_log_id);
+        let synced = self.inner.raft.watch_log_progress().get().and_then(|synced| synced.last_log_id);
         // Entries may be applied before they are synced. After a power cut, they would be missing.
         let index = synced.map_or(0, |log_id| log_id.index).min(self.applied_index());
-        report(self.client(), &others, LogReport { id, index, is_lost: self.has_lost_log(id) }).await
+        report(&self.inner.client, &others, LogReport { id, index, is_lost: self.has_lost_log(id) }).await
     }
 
     /// Reports to the other members every second. Stops this node if they remember a longer log than it has.
@@ -141,7 +141,7 @@ impl Consensus {
             self.follow_replication();
             let known = self.report_log().await;
             // Read after the report, because the log may have grown in the meantime.
-            let last = self.raft().with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
+            let last = self.inner.raft.with_raft_state(|state| state.log_ids.last().map_or(0, |last| last.index)).await;
             let Ok(last) = last else { return };
             task.succeeded();
 
@@ -150,7 +150,7 @@ impl Consensus {
             let logged = self.inner.routes.logged(self.node_id());
             let is_at_logged_address = logged.is_none_or(|record| record.peer_address == self.record().peer_address);
             if known > last && is_at_logged_address {
-                if let Some(address) = moved_to(self.client(), self.options(), &self.other_members()).await {
+                if let Some(address) = moved_to(&self.inner.client, &self.inner.options, &self.other_members()).await {
                     return self.stop_because(reason_elsewhere(&address));
                 }
                 self.inner.confirmed.set_lost(self.node_id(), true);

@@ -66,7 +66,7 @@ impl Consensus {
     /// Prepares to receive the rows of a copy. The leader may repeat this call.
     pub(super) async fn begin_copy(&self, copy: Uuid, vote: VoteForm) -> Result<CopyReply, ServeError> {
         let vote = Vote::from(vote);
-        let mut receiving = self.receiving().lock().await;
+        let mut receiving = self.inner.receiving.lock().await;
         if receiving.touch(copy).is_some() {
             return Ok(CopyReply::Taken);
         }
@@ -79,7 +79,7 @@ impl Consensus {
         }
 
         receiving.discard();
-        let store: StateRows = self.metadata().clone();
+        let store: StateRows = self.inner.metadata.clone();
         let install = spawn_blocking(move || store.begin_install()).await.map_err(stopped)?.map_err(stopped)?;
         let stage = CopyStage::Open(install);
         receiving.current = Some(Incoming { copy, vote, next_chunk: 0, touched: Instant::now(), stage });
@@ -88,7 +88,7 @@ impl Consensus {
 
     /// Stores the chunk with this number. A repeated chunk is ignored, and a gap in the numbers ends the copy.
     pub(super) async fn store_chunk(&self, copy: Uuid, number: u64, rows: Rows) -> Result<CopyReply, ServeError> {
-        let mut receiving = self.receiving().lock().await;
+        let mut receiving = self.inner.receiving.lock().await;
         let Some(incoming) = receiving.touch(copy) else { return Ok(CopyReply::Other) };
         if number < incoming.next_chunk {
             return Ok(CopyReply::Taken);
@@ -112,7 +112,7 @@ impl Consensus {
 
     /// Installs the received rows as this node's state.
     pub(super) async fn finish_copy(&self, copy: Uuid) -> Result<CopyReply, ServeError> {
-        let mut receiving = self.receiving().lock().await;
+        let mut receiving = self.inner.receiving.lock().await;
         let Some(incoming) = receiving.touch(copy) else { return Ok(CopyReply::Other) };
         let install = match std::mem::replace(&mut incoming.stage, CopyStage::Unavailable) {
             CopyStage::Open(install) => install,
@@ -137,7 +137,7 @@ impl Consensus {
         }
 
         let snapshot = Snapshot { meta: applied.meta(), snapshot: SnapshotRows::Received(received) };
-        let response = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        let response = self.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         let vote = VoteForm::from(response.vote);
         incoming.stage = CopyStage::Installed(vote);
         incoming.touched = Instant::now();

@@ -184,9 +184,9 @@ impl Consensus {
                 return has_waited;
             }
             let own = self.identity().cluster_id;
-            let Some(own) = own.or(self.options().cluster_id) else { return has_waited };
+            let Some(own) = own.or(self.inner.options.cluster_id) else { return has_waited };
             let (PeerVerdict::Doubt(other) | PeerVerdict::Foreign(other)) =
-                ask_peers(self.options(), self.client(), own).await
+                ask_peers(&self.inner.options, &self.inner.client, own).await
             else {
                 return has_waited;
             };

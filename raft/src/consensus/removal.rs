@@ -70,7 +70,8 @@ impl Consensus {
                 Some(leader) => {
                     let address = leader.record.peer_address;
                     let request = (id, how);
-                    let call = self.client().call(&address, Some(leader.id), Call::Remove, &request, REMOVE_TIMEOUT);
+                    let call =
+                        self.inner.client.call(&address, Some(leader.id), Call::Remove, &request, REMOVE_TIMEOUT);
                     call.await.unwrap_or_else(|problem| {
                         reason = problem.to_string();
                         RemoveReply::NotLeader
@@ -96,7 +97,7 @@ impl Consensus {
         } else {
             let address = &member.record.peer_address;
             let own_id = self.node_id();
-            self.client().call::<_, Pong>(address, Some(member.id), Call::Ping, &own_id, PROBE_TIMEOUT).await.ok()
+            self.inner.client.call::<_, Pong>(address, Some(member.id), Call::Ping, &own_id, PROBE_TIMEOUT).await.ok()
         };
         let rules_revision = self.rules().revision();
         let has_compared =
@@ -112,7 +113,7 @@ impl Consensus {
         }
 
         // Checks made before one removal are not valid after another.
-        let _removing = self.removing().lock().await;
+        let _removing = self.inner.removing.lock().await;
         let members = self.members();
         let Some(member) = members.iter().find(|member| member.id == id) else { return RemoveReply::Unknown };
         let mut probed: Vec<ProbedMember> = join_all(members.iter().map(|member| self.probe(member))).await;
@@ -124,8 +125,8 @@ impl Consensus {
                 other.pong = None;
             }
         }
-        let min_copies = self.fewest_replicas().min(self.options().min_copies);
-        let copies_min = self.copies_needed(self.options().replicas, min_copies);
+        let min_copies = self.fewest_replicas().min(self.inner.options.min_copies);
+        let copies_min = self.copies_needed(self.inner.options.replicas, min_copies);
         if let Some(refusal) = removal_refused(&probed, id, how, copies_min) {
             return RemoveReply::Refused(refusal);
         }

@@ -20,7 +20,7 @@ pub(super) struct Retries {
 
 impl Retries {
     pub(super) fn new(consensus: &Consensus) -> Self {
-        Self { roles: consensus.raft().server_metrics(), pause: FIRST_PAUSE }
+        Self { roles: consensus.inner.raft.server_metrics(), pause: FIRST_PAUSE }
     }
 
     /// Returns when the next attempt is due.

@@ -69,7 +69,7 @@ impl Consensus {
         if !call.is_answered_while_held() && self.is_held() {
             return Err(ServeError::Held);
         }
-        let raft = self.raft();
+        let raft = &self.inner.raft;
         match call {
             Call::Append => {
                 self.called_by_leader();
@@ -151,7 +151,7 @@ impl Consensus {
         let mut request: ElectionForm = decode(body)?;
         let confirmed = self.inner.confirmed.index(request.vote.node);
         request.last = request.last.filter(|last| last.index >= confirmed);
-        let own = self.raft().metrics().borrow_watched().vote;
+        let own = self.inner.raft.metrics().borrow_watched().vote;
         Ok(request.into_request(own))
     }
 }

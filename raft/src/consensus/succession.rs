@@ -103,7 +103,7 @@ impl Consensus {
         match *last_call {
             Some(last) if last.vote > vote => return,
             Some(last) if last.vote == vote => {
-                self.note_delay(last.at.elapsed().saturating_sub(self.options().heartbeat));
+                self.note_delay(last.at.elapsed().saturating_sub(self.inner.options.heartbeat));
             }
             _ => {}
         }
@@ -113,7 +113,7 @@ impl Consensus {
     /// Records how late a node that runs was heard. Under overload, this node thus waits longer before it misses its
     /// leader.
     pub(super) fn note_delay(&self, delay: Duration) {
-        self.inner.leader_watch.delays.lock().observe(delay.min(self.options().election_max));
+        self.inner.leader_watch.delays.lock().observe(delay.min(self.inner.options.election_max));
     }
 
     /// This node's answer to the question whether the leader that has this vote is gone.
@@ -124,14 +124,14 @@ impl Consensus {
             is_gone: last_call.is_some_and(|last| last.vote == vote && last.is_gone) && self.own_vote() == vote,
             could_lead: vitals.could_lead,
             fitness: vitals.diagnosis.fitness,
-            last_log: self.raft().data_metrics().borrow_watched().last_log.map(LogIdForm::from),
+            last_log: self.inner.raft.data_metrics().borrow_watched().last_log.map(LogIdForm::from),
         }
     }
 
     /// Replaces each leader that is gone. Runs until the node stops. `client` has open connections to all members.
     pub(super) async fn watch_leader(self, client: RaftClient, task: Task) {
         let watch = &self.inner.leader_watch;
-        let heartbeat = self.options().heartbeat;
+        let heartbeat = self.inner.options.heartbeat;
         while !self.has_ended() {
             task.succeeded();
             let _ = timeout(heartbeat, watch.closed.notified()).await;
@@ -145,13 +145,13 @@ impl Consensus {
     }
 
     fn own_vote(&self) -> Vote {
-        self.raft().server_metrics().borrow_watched().vote
+        self.inner.raft.server_metrics().borrow_watched().vote
     }
 
     /// Whether this node still waits for the next call of the same leader, and openraft's timers have not taken over.
     fn waits_after(&self, call: LeaderCall) -> bool {
         self.inner.leader_watch.if_last(call, |_| ()).is_some()
-            && call.at.elapsed() < 2 * self.options().election_max
+            && call.at.elapsed() < 2 * self.inner.options.election_max
             && self.own_vote() == call.vote
             && !self.is_held()
     }
@@ -161,7 +161,7 @@ impl Consensus {
     /// A failed ping alone proves nothing, because a firewall or a proxy may refuse it while the leader goes on.
     async fn is_leader_gone(&self, client: &RaftClient, call: LeaderCall) -> bool {
         let watch = &self.inner.leader_watch;
-        let options = self.options();
+        let options = &self.inner.options;
         let silence_max = options.election_min.max(options.heartbeat + DELAY_FACTOR * watch.delays.lock().longest());
         // This process may have been paused itself, so the ping always gets half of the time.
         let limit = silence_max - call.at.elapsed().min(silence_max / 2);
@@ -200,7 +200,7 @@ impl Consensus {
             if self.is_successor(client, call.vote).await {
                 // A proxy that restarts closes all connections, and the leader takes a while to call again.
                 let is_closed = self.inner.leader_watch.if_last(call, |last| last.is_closed) == Some(true);
-                let is_back = is_closed && self.leader_answers(client, call, self.options().heartbeat).await;
+                let is_back = is_closed && self.leader_answers(client, call, self.inner.options.heartbeat).await;
                 if is_back || !self.waits_after(call) {
                     return;
                 }
@@ -208,7 +208,7 @@ impl Consensus {
                 tracing::warn!(lost_leader, "a majority has lost the leader, so this node stands for election");
                 let transfer = TransferLeaderRequest::new(call.vote, self.node_id(), None);
                 // This only fails if the vote has changed, or the node is stopping.
-                let _ = self.raft().handle_transfer_leader(transfer).await;
+                let _ = self.inner.raft.handle_transfer_leader(transfer).await;
                 return;
             }
             sleep(ASKED_EVERY).await;
@@ -220,7 +220,7 @@ impl Consensus {
     async fn is_successor(&self, client: &RaftClient, vote: Vote) -> bool {
         let own_id = self.node_id();
         let own = self.testify(vote);
-        let members = self.raft().server_metrics().borrow_watched().membership_config.clone();
+        let members = self.inner.raft.server_metrics().borrow_watched().membership_config.clone();
         let voters: BTreeSet<NodeId> = members.voter_ids().collect();
         if !own.could_lead || !voters.contains(&own_id) {
             return false;
@@ -233,7 +233,7 @@ impl Consensus {
         let witnesses = members.nodes().filter(|(id, _)| voters.contains(id) && is_witness(id));
         let asked = witnesses.map(|(id, record)| async move {
             let address = self.inner.routes.address(*id, record);
-            let limit = self.options().heartbeat;
+            let limit = self.inner.options.heartbeat;
             let testimony: Testimony =
                 client.call(&address, Some(*id), Call::Testify, &VoteForm::from(vote), limit).await.ok()?;
             Some((*id, testimony))

@@ -128,7 +128,7 @@ impl Consensus {
     /// What the upgrade to a new release waits for, while older releases can still be used; `None` if there is no
     /// upgrade.
     pub fn upgrade_waits_for(&self) -> Option<String> {
-        let after = self.options().upgrade_after;
+        let after = self.inner.options.upgrade_after;
         match self.next_level(after.unwrap_or_default())? {
             Err(reason) => Some(reason),
             Ok(_) if after.is_some() => Some(self.upgrade_hold().unwrap_or("it completes in a moment").into()),
@@ -177,7 +177,7 @@ impl Consensus {
         if !self.raise_to_floor().await {
             return;
         }
-        let Some(stable_for) = self.options().upgrade_after else { return };
+        let Some(stable_for) = self.inner.options.upgrade_after else { return };
         let is_due = matches!(self.next_level(stable_for), Some(Ok(_)));
         if !is_due || self.upgrade_hold().is_some() {
             return;
@@ -193,7 +193,7 @@ impl Consensus {
         let members = self.members();
         let newest = members.iter().filter_map(|member| self.pong_of(member.id)).max_by_key(|pong| pong.level);
         if let Some(newest) = newest
-            && newest.level > self.options().levels.highest
+            && newest.level > self.inner.options.levels.highest
         {
             self.dismiss(StorageError::Incompatible { what: unsupported(newest.level, &newest.version) });
         }

@@ -207,7 +207,7 @@ impl Consensus {
         replacements: &PendingReplacements,
     ) -> Result<(), String> {
         let is_joint = {
-            let metrics = self.raft().metrics();
+            let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().get_joint_config().len() > 1
         };
@@ -253,7 +253,7 @@ impl Consensus {
             }
         };
         let states: Vec<MemberState> = members.iter().map(state_of).collect();
-        let Some(step) = next_step(&states, self.node_id(), self.options().voters_max) else { return Ok(()) };
+        let Some(step) = next_step(&states, self.node_id(), self.inner.options.voters_max) else { return Ok(()) };
 
         let (verb, ids) = match &step {
             Step::Promote(ids) => ("adding", ids.clone()),

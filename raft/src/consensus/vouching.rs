@@ -135,7 +135,7 @@ impl Consensus {
     /// Changes a member's record in the membership from `known` to `record`.
     async fn replace_record(&self, id: NodeId, known: &NodeRecord, record: &NodeRecord) -> Result<(), String> {
         // Setting the record of a member that has just been removed would add it again.
-        let _removing = self.removing().try_lock().map_err(|_| "a node is being removed")?;
+        let _removing = self.inner.removing.try_lock().map_err(|_| "a node is being removed")?;
         if self.agreed_record(id)? != *known {
             return Err("the members are being changed".into());
         }

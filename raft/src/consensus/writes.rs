@@ -130,7 +130,7 @@ impl Consensus {
                 tokio::time::sleep(LEADER_WATCHED_EVERY).await;
             }
         };
-        let mut roles = self.raft().server_metrics();
+        let mut roles = self.inner.raft.server_metrics();
         let deposed = roles.wait_until(|roles| roles.current_leader != Some(leader));
         tokio::select! {
             answer = self.inner.client.call(&address, Some(leader), call, request, ELECTION_TIMEOUT) => answer,
@@ -191,7 +191,8 @@ impl Consensus {
             let address = &member.record.peer_address;
             let request = (index, limit_ms);
             let reply: Result<bool, CallError> = self
-                .client()
+                .inner
+                .client
                 .call(address, Some(member.id), Call::WaitApplied, &request, APPLIED_EVERYWHERE_TIMEOUT)
                 .await;
             let has_applied = matches!(reply, Ok(true));

@@ -49,7 +49,7 @@ impl Consensus {
         let members = self.members();
         let Some(crowded) = crowded_zone(&members) else { return true };
         let needs_two_copies = |repository: &RepositoryName| {
-            let copies = self.rules().replicas(repository).unwrap_or(self.options().min_copies);
+            let copies = self.rules().replicas(repository).unwrap_or(self.inner.options.min_copies);
             self.copies_needed(copies, copies) >= 2
         };
         if !pushed_repositories(command).into_iter().any(needs_two_copies) {
@@ -92,7 +92,7 @@ impl Consensus {
         let address = &member.record.peer_address;
         let request = (index, CALL_WAIT.as_millis() as u64);
         while self.is_worth_waiting_for(member.id) && !self.diagnosis_of(member.id).is_some_and(Diagnosis::has_failed) {
-            match self.client().call(address, Some(member.id), Call::WaitApplied, &request, 3 * CALL_WAIT).await {
+            match self.inner.client.call(address, Some(member.id), Call::WaitApplied, &request, 3 * CALL_WAIT).await {
                 Ok(true) => return true,
                 Ok(false) | Err(_) => tokio::time::sleep(RETRY_EVERY).await,
             }

@@ -41,6 +41,7 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// Creates connections for openraft.
+#[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) client: RaftClient,
     pub(crate) counters: Arc<Counters>,
@@ -51,11 +52,7 @@ pub(crate) struct Network {
 
 /// The connection to one node.
 pub(crate) struct Connection {
-    client: RaftClient,
-    counters: Arc<Counters>,
-    confirmed: Confirmed,
-    routes: Routes,
-    election_min: Duration,
+    network: Network,
     target: NodeId,
     record: NodeRecord,
 }
@@ -64,15 +61,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: NodeId, node: &NodeRecord) -> Connection {
-        Connection {
-            client: self.client.clone(),
-            counters: self.counters.clone(),
-            confirmed: self.confirmed.clone(),
-            routes: self.routes.clone(),
-            election_min: self.election_min,
-            target,
-            record: node.clone(),
-        }
+        Connection { network: self.clone(), target, record: node.clone() }
     }
 }
 
@@ -84,7 +73,8 @@ impl Connection {
         limit: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
         let address = self.address();
-        let answer = self.client.call(&address, Some(self.target), call, request, limit).await.map_err(rpc_error)?;
+        let answer =
+            self.network.client.call(&address, Some(self.target), call, request, limit).await.map_err(rpc_error)?;
         if self.address() != address {
             // The process at the new address does not have what the one at the old address has confirmed.
             return Err(RPCError::Unreachable(Unreachable::from_string("it has moved during the call")));
@@ -96,7 +86,7 @@ impl Connection {
     /// cause an election. It is therefore repeated on other connections, but not cancelled: under load, its late answer
     /// is still the first.
     async fn heartbeat(&self, request: &AppendForm) -> Result<AppendedForm, RPCError<TypeConfig>> {
-        let send = || self.call(Call::Append, request, self.election_min * HEARTBEAT_TIMEOUT_FACTOR);
+        let send = || self.call(Call::Append, request, self.network.election_min * HEARTBEAT_TIMEOUT_FACTOR);
         let mut first = pin!(send());
         let mut repeated = FuturesUnordered::new();
         loop {
@@ -108,13 +98,13 @@ impl Connection {
                 Some(answer) = repeated.next() => if let Ok(appended) = answer {
                     return Ok(appended);
                 },
-                () = tokio::time::sleep(self.election_min / HEARTBEAT_ATTEMPTS), if may_repeat => repeated.push(send()),
+                () = tokio::time::sleep(self.network.election_min / HEARTBEAT_ATTEMPTS), if may_repeat => repeated.push(send()),
             }
         }
     }
 
     fn address(&self) -> String {
-        self.routes.address(self.target, &self.record)
+        self.network.routes.address(self.target, &self.record)
     }
 
     /// The vote to pass to openraft after the target has answered this node's vote `sent` with `answered`.
@@ -137,10 +127,10 @@ impl Connection {
         rpc: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // Read before the call, because the node may confirm more in the meantime.
-        let confirmed = self.confirmed.index(self.target);
+        let confirmed = self.network.confirmed.index(self.target);
         let mut elected = self.call::<_, ElectedForm>(call, &ElectionForm::from(rpc), VOTE_TIMEOUT).await?;
         if elected.last.map_or(0, |last| last.index) < confirmed {
-            self.confirmed.set_lost(self.target, true);
+            self.network.confirmed.set_lost(self.target, true);
             elected.granted = false;
         }
         Ok(elected.into())
@@ -165,7 +155,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
-        let confirmed = self.confirmed.expected(self.target, term);
+        let confirmed = self.network.confirmed.expected(self.target, term);
         let request = AppendForm::from(&rpc);
         let appended = if rpc.entries.is_empty() {
             self.heartbeat(&request).await?
@@ -177,12 +167,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         // The range begins at 1, because 0 means that nothing is known about the node's log.
         if appended == AppendedForm::Conflict && (1..=confirmed).contains(&previous) {
             // openraft would repeat the same request at once, forever.
-            self.confirmed.set_lost(self.target, true);
+            self.network.confirmed.set_lost(self.target, true);
             return Err(RPCError::Unreachable(Unreachable::from_string("it lacks log entries that it had confirmed")));
         }
         if appended == AppendedForm::All {
             let last_index = rpc.entries.last().map_or(previous, |last| last.log_id.index);
-            self.confirmed.matched(self.target, term, last_index);
+            self.network.confirmed.matched(self.target, term, last_index);
         }
 
         match appended.into_result(&rpc) {
@@ -235,7 +225,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 tokio::time::sleep(RETRY_EVERY).await;
             }
         };
-        let sender = Sender { client: &self.client, address: &address, to: self.target };
+        let sender = Sender { client: &self.network.client, address: &address, to: self.target };
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             () = moved => Err(StreamingError::Unreachable(Unreachable::from_string("it has moved during the copy"))),
@@ -245,8 +235,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                     Some(last) if response.vote == vote => last.index,
                     _ => 0,
                 };
-                self.confirmed.matched(self.target, vote.leader_id.term, index);
-                self.counters.sent.fetch_add(1, Ordering::Relaxed);
+                self.network.confirmed.matched(self.target, vote.leader_id.term, index);
+                self.network.counters.sent.fetch_add(1, Ordering::Relaxed);
                 Ok(SnapshotResponse::new(self.newer_vote(vote, response.vote)))
             }
         }
