@@ -19,6 +19,7 @@ mod verify;
 mod walks;
 
 use std::ops::ControlFlow;
+use std::str::FromStr;
 
 use bytes::Bytes;
 use flotilla_storage::{Digest, Keyspace, PresentRows, StorageError};
@@ -84,6 +85,17 @@ impl Registry {
 
     fn stored_rows(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<PresentRows, StorageError> {
         self.reading(|| self.store.scan(prefix, after, limit))
+    }
+
+    /// The names with which the keys of [`Self::stored_rows`] end.
+    fn stored_names<N: FromStr>(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<N>, StorageError> {
+        let rows = self.stored_rows(prefix, after, limit)?;
+        rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
     }
 
     /// sled makes all reads wait while it writes a batch, which may have to load pages from the disk.
@@ -224,8 +236,7 @@ impl Registry {
     ) -> Result<Vec<Tag>, StorageError> {
         let prefix = keys::tags(repository);
         let after = after.map(|tag| [&prefix, tag.as_bytes()].concat());
-        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
-        rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_names(&prefix, after.as_deref(), limit)
     }
 
     /// Up to `limit` tags after `after` in byte order, with what they point at.
@@ -255,10 +266,8 @@ impl Registry {
         after: Option<&Tag>,
         limit: usize,
     ) -> Result<Vec<Tag>, StorageError> {
-        let prefix = keys::tags_of(repository, digest);
         let after = after.map(|tag| keys::tag_of(repository, digest, tag));
-        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
-        rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_names(&keys::tags_of(repository, digest), after.as_deref(), limit)
     }
 
     /// Calls `each` for every manifest of the repository that refers to `subject`, in key order after `after`, until
@@ -294,8 +303,7 @@ impl Registry {
     pub fn repositories(&self, after: Option<&str>, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
         let prefix = [Keyspace::Repository.prefix()];
         let after = after.map(|name| [&prefix, name.as_bytes()].concat());
-        let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
-        rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_names(&prefix, after.as_deref(), limit)
     }
 
     /// Up to `limit` digests that are stored as files, with their sizes in bytes, after `after` in key order.

@@ -70,8 +70,7 @@ impl SecretIndex for Registry {
     }
 
     fn holders(&self, fingerprint: Fingerprint, limit: usize) -> Result<Vec<DocumentName>, StorageError> {
-        let prefix = keys::secret_holders(fingerprint);
-        self.stored_rows(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_names(&keys::secret_holders(fingerprint), None, limit)
     }
 
     fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {

@@ -80,8 +80,7 @@ impl Registry {
         digest: &Digest,
         limit: usize,
     ) -> Result<Vec<Tag>, StorageError> {
-        let prefix = keys::pairs(repository, digest);
-        self.stored_rows(&prefix, None, limit)?.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_names(&keys::pairs(repository, digest), None, limit)
     }
 
     /// The next `limit` tags of a repository after `after`, in byte order, each with the digest that it pointed at when

@@ -28,8 +28,6 @@ impl Registry {
 
     /// Up to `limit` repositories that the last restore has not completed, and whose names follow `after`.
     pub fn pending(&self, after: &str, limit: usize) -> Result<Vec<RepositoryName>, StorageError> {
-        let prefix = keys::pending("");
-        let rows = self.stored_rows(&prefix, Some(&keys::pending(after)), limit)?;
-        rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_names(&keys::pending(""), Some(&keys::pending(after)), limit)
     }
 }

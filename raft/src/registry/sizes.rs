@@ -38,9 +38,7 @@ impl Registry {
 
     /// The repositories whose deletion has begun and not ended.
     pub fn deletions(&self) -> Result<Vec<RepositoryName>, StorageError> {
-        let prefix = keys::deletions();
-        let rows = self.stored_rows(&prefix, None, DELETIONS_PAGE)?;
-        rows.iter().map(|(key, _)| keys::text_after(key, prefix.len())).collect()
+        self.stored_names(&keys::deletions(), None, DELETIONS_PAGE)
     }
 
     /// Up to `limit` repositories with their sizes, after `after` in byte order.
