@@ -110,7 +110,7 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     gauge("upload_copies", "Copies on this node of upload sessions that belong to other nodes", copies);
     gauge("staging_bytes", "Bytes of unfinished uploads on this node's disk", disk.staging_bytes());
     let help = "Bytes of blobs that this node keeps for its clients, and deletes when it needs the space";
-    gauge("passing_copies_bytes", help, disk.passing_bytes());
+    gauge("passing_copies_bytes", help, disk.passing().bytes());
     gauge("disk_min_free_bytes", "Free space below which this node refuses pushes", node.config.min_free.as_u64());
     gauge(
         "disk_free_bytes",

@@ -5,10 +5,10 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::error::StorageError;
+use crate::error::{StorageError, if_exists};
 
 /// Replaces a file so that a reader finds either the old or the new content, never a mixture, even after a power cut.
 ///
@@ -53,11 +53,7 @@ fn write_and_sync(path: &Path, bytes: &[u8], mode: u32) -> std::io::Result<()> {
 
 /// Reads a small file; `None` if it does not exist.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StorageError::io(path, error)),
-    }
+    if_exists(path, fs::read(path))
 }
 
 /// Creates a directory and its missing parents, and makes them durable. Does nothing if the directory exists.
@@ -107,14 +103,6 @@ fn parent_of(path: &Path) -> &Path {
 #[derive(Debug)]
 pub struct Lock {
     _file: File,
-    path: PathBuf,
-}
-
-impl Lock {
-    /// The lock file.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
 }
 
 /// Locks a data directory for this process. Does not wait.
@@ -130,7 +118,7 @@ pub fn lock_folder(dir: &Path) -> Result<Lock, StorageError> {
         .open(&path)
         .map_err(|source| StorageError::io(&path, source))?;
     match file.try_lock() {
-        Ok(()) => Ok(Lock { _file: file, path }),
+        Ok(()) => Ok(Lock { _file: file }),
         Err(TryLockError::WouldBlock) => {
             let source = std::io::Error::new(ErrorKind::WouldBlock, "another process is using this data directory");
             Err(StorageError::io(&path, source))

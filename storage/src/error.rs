@@ -116,6 +116,15 @@ impl StorageError {
     }
 }
 
+/// The result of an operation on a file; `None` if there is no such file.
+pub(crate) fn if_exists<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, StorageError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StorageError::io(path, error)),
+    }
+}
+
 impl From<StorageError> for io::Error {
     fn from(error: StorageError) -> Self {
         let kind = match &error {

@@ -30,7 +30,8 @@ mod sled_lock;
 pub mod sync;
 
 pub use blob_store::{
-    BlobFile, BlobStore, PassingFile, PassingWriter, SUMMED_BYTES, SealError, StagedDigests, Staging, Summing, Sums,
+    BlobFile, BlobStore, PassingFile, PassingFiles, PassingWriter, SUMMED_BYTES, SealError, StagedDigests, Staging,
+    Summing, Sums,
 };
 pub use data_dir::DATA_FORMAT;
 pub use database::set_failure_hook;

@@ -98,7 +98,7 @@ impl Blobs {
             }
         }
 
-        let budget = self.disk().passing_budget();
+        let budget = self.disk().passing().budget();
         // The parts for one reader take at most half of the budget.
         let length_max = PART_MAX.min(budget / (2 * PARTS_AT_ONCE) / UNIT * UNIT);
         if length_max == 0 || passing.unwritten_bytes.load(Ordering::Relaxed) > UNWRITTEN_MAX / 2 {
@@ -108,7 +108,7 @@ impl Blobs {
         let end = part_end(range, size, length_max).min(next);
         let length = end - earliest;
         // Parts that displace each other before they are read would have to be fetched again.
-        let displaces_others = self.disk().passing_bytes() + length > budget;
+        let displaces_others = self.disk().passing().bytes() + length > budget;
         let needed = (passing.bytes_in_use.load(Ordering::Relaxed) + length) * PARTS_AT_ONCE;
         if displaces_others && needed > budget {
             return None;
@@ -140,7 +140,7 @@ impl Blobs {
 
     /// Deletes parts that are old, or whose space another program has claimed. Does blocking I/O.
     pub(crate) fn trim_passing_copies(&self) -> Result<(), StorageError> {
-        self.disk().forget_vanished_passing();
+        self.disk().passing().forget_vanished();
         let mut outdated = Vec::new();
         self.passing().parts.lock().retain(|_, parts| {
             outdated.extend(parts.extract_if(.., |_, part| part.is_void() || part.created.elapsed() > KEPT_FOR));

@@ -96,7 +96,7 @@ impl PassingPart {
     pub(super) fn delete_file(&self, disk: &BlobStore) {
         let file = self.progress.borrow().file.clone();
         if let Some(file) = file {
-            disk.delete_passing(&file);
+            disk.passing().delete(&file);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::passing;
 use super::sums::Sums;
 use crate::digest::{Algorithm, Digest};
 use crate::durable_file;
-use crate::error::StorageError;
+use crate::error::{StorageError, if_exists};
 
 /// Directories that changed within this time before the start may contain names that a killed process did not sync.
 /// Older changes were either written back by the kernel (within half a minute) or lost, and are then not visible.
@@ -22,8 +22,9 @@ const SUMS: &str = "sums";
 #[derive(Debug)]
 pub(super) struct BlobPaths {
     blobs: PathBuf,
-    staging: PathBuf,
-    damaged: PathBuf,
+    pub(super) staging: PathBuf,
+    /// The directory for damaged files.
+    pub(super) damaged: PathBuf,
 }
 
 impl BlobPaths {
@@ -67,15 +68,6 @@ impl BlobPaths {
         Ok(())
     }
 
-    pub(super) fn staging(&self) -> &Path {
-        &self.staging
-    }
-
-    /// The directory for damaged files.
-    pub(super) fn damaged(&self) -> &Path {
-        &self.damaged
-    }
-
     /// The path of a damaged file.
     pub(super) fn aside(&self, digest: &Digest) -> PathBuf {
         self.damaged.join(format!("{}-{}", digest.algorithm().name(), digest.hex()))
@@ -99,12 +91,8 @@ impl BlobPaths {
         aside.sort_by_cached_key(|path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok());
         let excess = (aside.len() + 1).saturating_sub(limit);
         for path in aside.iter().take(excess) {
-            match fs::remove_file(path) {
-                Ok(()) => {}
-                // Another thread deleted it.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(StorageError::io(path, error)),
-            }
+            // Another thread may have deleted it.
+            if_exists(path, fs::remove_file(path))?;
         }
         Ok(())
     }

@@ -13,7 +13,6 @@ mod sums;
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +21,9 @@ use parking_lot::Mutex;
 
 use crate::digest::Digest;
 use crate::durable_file;
-use crate::error::StorageError;
+use crate::error::{StorageError, if_exists};
 use layout::BlobPaths;
-pub use passing::{PassingFile, PassingWriter};
+pub use passing::{PassingFile, PassingFiles, PassingWriter};
 use room::Room;
 use staging::StagingPurpose;
 pub use staging::{SealError, StagedDigests, Staging};
@@ -145,12 +144,12 @@ impl BlobStore {
     /// Returns `Full` if passing files may not use that much space.
     pub fn create_passing(&self, digest: Digest, size: u64, sums: Sums) -> Result<PassingWriter, StorageError> {
         self.trim_passing()?;
-        self.inner.room.passing().create(self.inner.paths.staging(), digest, size, sums)
+        self.inner.room.passing().create(&self.inner.paths.staging, digest, size, sums)
     }
 
-    /// Deletes a passing file.
-    pub fn delete_passing(&self, file: &Arc<PassingFile>) {
-        self.inner.room.passing().delete(file);
+    /// The passing files of this store.
+    pub fn passing(&self) -> &PassingFiles {
+        self.inner.room.passing()
     }
 
     /// Deletes passing files until they use at most half of the room that is left. Every write to the store does that,
@@ -159,24 +158,9 @@ impl BlobStore {
         self.inner.room.trim_passing().map(drop)
     }
 
-    /// Stops counting passing files that somebody else has deleted. It may take several calls to notice them.
-    pub fn forget_vanished_passing(&self) {
-        self.inner.room.passing().forget_vanished();
-    }
-
     /// Makes passing files leave this many bytes free, if that is more than `min_free`. Does not block.
     pub fn set_passing_floor(&self, bytes: u64) {
         self.inner.room.set_passing_floor(bytes);
-    }
-
-    /// The size of all passing files in bytes. Does not block.
-    pub fn passing_bytes(&self) -> u64 {
-        self.inner.room.passing().bytes()
-    }
-
-    /// How many bytes passing files may use, as of the last look at the disk. Does not block.
-    pub fn passing_budget(&self) -> u64 {
-        self.inner.room.passing().budget()
     }
 
     /// Starts a new blob. Its digest need not be known yet.
@@ -206,11 +190,7 @@ impl BlobStore {
     /// Opens a blob for reading; `None` if this node does not have it.
     pub fn open_blob(&self, digest: &Digest) -> Result<Option<BlobFile>, StorageError> {
         let path = self.path(digest);
-        let file = match File::open(&path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(StorageError::io(&path, error)),
-        };
+        let Some(file) = if_exists(&path, File::open(&path))? else { return Ok(None) };
         // This check must follow the open, because the file may have been renamed into place just before.
         if self.is_unsynced(digest) {
             return Ok(None);
@@ -225,7 +205,7 @@ impl BlobStore {
     /// verified by its digest.
     pub fn keep_sums(&self, digest: &Digest, sums: &Sums) {
         let name = format!("{:016x}.sums", RandomState::new().hash_one(digest));
-        let staged = self.inner.paths.staging().join(name);
+        let staged = self.inner.paths.staging.join(name);
         if let Err(error) = sums.write(&staged, &self.inner.paths.sums(digest)) {
             tracing::warn!(%digest, %error, "could not store the checksums of a blob");
             Sums::remove(&staged);
@@ -271,17 +251,12 @@ impl BlobStore {
     pub fn take_out(&self, digest: &Digest) -> Result<Option<TakenOut>, StorageError> {
         let path = self.path(digest);
         let name = format!("{:016x}.removed", RandomState::new().hash_one(digest));
-        let target = self.inner.paths.staging().join(name);
-        match fs::rename(&path, &target) {
-            Ok(()) => {
-                self.inner.room.remove(length_of(&target));
-                Sums::remove(&self.inner.paths.sums(digest));
-                self.found_readable(digest);
-                Ok(Some(TakenOut { path: target }))
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StorageError::io(&path, error)),
-        }
+        let target = self.inner.paths.staging.join(name);
+        let Some(()) = if_exists(&path, fs::rename(&path, &target))? else { return Ok(None) };
+        self.inner.room.remove(length_of(&target));
+        Sums::remove(&self.inner.paths.sums(digest));
+        self.found_readable(digest);
+        Ok(Some(TakenOut { path: target }))
     }
 
     /// Moves the file of a damaged blob out of the store. Returns its new path, or `None` if the file has been
@@ -292,7 +267,7 @@ impl BlobStore {
     pub fn set_aside(&self, blob: &BlobFile) -> Result<Option<PathBuf>, StorageError> {
         let digest = blob.digest();
         let path = self.path(digest);
-        let folder = self.inner.paths.damaged();
+        let folder = &self.inner.paths.damaged;
         durable_file::create_dir_durably(folder)?;
         let files_to_keep = if self.require_room().is_ok() { ASIDE_MAX } else { 1 };
         self.inner.paths.make_room_in_damaged(files_to_keep)?;
@@ -302,14 +277,9 @@ impl BlobStore {
             return Ok(None);
         }
         let target = self.inner.paths.aside(digest);
-        match fs::rename(&path, &target) {
-            Ok(()) => {
-                self.inner.room.remove(length_of(&target));
-                Ok(Some(target))
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StorageError::io(&path, error)),
-        }
+        let Some(()) = if_exists(&path, fs::rename(&path, &target))? else { return Ok(None) };
+        self.inner.room.remove(length_of(&target));
+        Ok(Some(target))
     }
 
     /// Damaged files that have not been replaced yet. [`BlobStore::take_back`] returns them to the store.
@@ -358,7 +328,7 @@ impl BlobStore {
 
     /// The disk space that unfinished blobs use, in bytes. May miss some that are added or removed in the meantime.
     pub fn staging_bytes(&self) -> u64 {
-        let Ok(entries) = fs::read_dir(self.inner.paths.staging()) else { return 0 };
+        let Ok(entries) = fs::read_dir(&self.inner.paths.staging) else { return 0 };
         let unfinished = entries.flatten().filter(|entry| !passing::is_passing(&entry.path()));
         unfinished.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()
     }
@@ -379,11 +349,7 @@ impl BlobStore {
 
     fn size_on_disk(&self, digest: &Digest) -> Result<Option<u64>, StorageError> {
         let path = self.path(digest);
-        match fs::metadata(&path) {
-            Ok(metadata) => Ok(Some(metadata.len())),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StorageError::io(&path, error)),
-        }
+        Ok(if_exists(&path, fs::metadata(&path))?.map(|metadata| metadata.len()))
     }
 
     /// Durably renames a synced file of `length` bytes to the path of its blob. This replaces any existing file, which

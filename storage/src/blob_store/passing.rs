@@ -125,7 +125,7 @@ impl Drop for PassingWriter {
 
 /// All such files of a store.
 #[derive(Debug, Default)]
-pub(super) struct PassingFiles {
+pub struct PassingFiles {
     /// Never held during I/O.
     list: Mutex<FileList>,
 }
@@ -162,12 +162,13 @@ impl FileList {
 }
 
 impl PassingFiles {
-    /// The size of all files, in bytes.
-    pub(super) fn bytes(&self) -> u64 {
+    /// The size of all files, in bytes. Does not block.
+    pub fn bytes(&self) -> u64 {
         self.list.lock().written
     }
 
-    pub(super) fn budget(&self) -> u64 {
+    /// How many bytes the files may use, as of the last look at the disk. Does not block.
+    pub fn budget(&self) -> u64 {
         self.list.lock().budget
     }
 
@@ -217,7 +218,7 @@ impl PassingFiles {
     }
 
     /// Deletes a file, unless that has happened.
-    pub(super) fn delete(&self, file: &Arc<PassingFile>) {
+    pub fn delete(&self, file: &Arc<PassingFile>) {
         let taken = {
             let mut list = self.list.lock();
             let position = list.files.iter().position(|listed| Arc::ptr_eq(listed, file));
@@ -227,7 +228,7 @@ impl PassingFiles {
     }
 
     /// Stops counting files that somebody else has deleted. Looks at one of them, and only at all if that one is gone.
-    pub(super) fn forget_vanished(&self) {
+    pub fn forget_vanished(&self) {
         let is_gone = |file: &Arc<PassingFile>| file.path.try_exists().is_ok_and(|exists| !exists);
         let sample = {
             let files = &self.list.lock().files;
@@ -282,9 +283,9 @@ mod tests {
         parts[0].touch();
         part(&store, 4);
         assert_eq!(parts.each_ref().map(|part| part.is_deleted()), [false, true, false, false]);
-        assert_eq!(store.passing_bytes(), 4 * PART);
+        assert_eq!(store.passing().bytes(), 4 * PART);
         assert!(matches!(begin(&store, &vec![0; 5 * PART as usize]), Err(StorageError::Full { .. })));
-        assert_eq!(store.passing_bytes(), 4 * PART, "nothing is deleted for a file that cannot fit");
+        assert_eq!(store.passing().bytes(), 4 * PART, "nothing is deleted for a file that cannot fit");
     }
 
     #[test]
@@ -298,7 +299,7 @@ mod tests {
         let mut staging = store.stage().unwrap();
         for _ in 0..8 {
             staging.write(&vec![9; PART as usize]).unwrap();
-            assert!(store.used_bytes() + store.passing_bytes() <= 8 * PART);
+            assert!(store.used_bytes() + store.passing().bytes() <= 8 * PART);
         }
         assert!(parts.iter().all(|part| part.is_deleted()));
         assert_eq!(opened.file.metadata().unwrap().len(), 0, "an open file must not keep its space");
@@ -310,10 +311,10 @@ mod tests {
         let store = store(dir.path());
         let mut writer = begin(&store, &[1; PART as usize]).unwrap();
         writer.write(&[1; SUMMED_BYTES]).unwrap();
-        store.delete_passing(writer.file());
+        store.passing().delete(writer.file());
         writer.write(&[1; SUMMED_BYTES]).expect_err("deleted");
         drop(writer);
-        assert_eq!(store.passing_bytes(), 0);
+        assert_eq!(store.passing().bytes(), 0);
         assert_eq!(fs::read_dir(dir.path().join("staging")).unwrap().count(), 0);
         assert!([0, 1, 2, 3].map(|byte| part(&store, byte)).iter().all(|part| !part.is_deleted()));
     }
@@ -323,11 +324,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
         let parts = [0, 1].map(|byte| part(&store, byte));
-        store.forget_vanished_passing();
-        assert_eq!(store.passing_bytes(), 2 * PART);
+        store.passing().forget_vanished();
+        assert_eq!(store.passing().bytes(), 2 * PART);
         parts.iter().for_each(|part| fs::remove_file(&part.path).unwrap());
-        store.forget_vanished_passing();
-        assert_eq!(store.passing_bytes(), 0);
+        store.passing().forget_vanished();
+        assert_eq!(store.passing().bytes(), 0);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::BlobStore;
 use super::direct::DirectWriter;
@@ -108,7 +108,7 @@ impl Staging {
         }
         loop {
             let random_name = format!("{:016x}", RandomState::new().hash_one(()));
-            let path = store.inner.paths.staging().join(random_name);
+            let path = store.inner.paths.staging.join(random_name);
             match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {
                 Ok(file) => {
                     return Ok(Staging {
@@ -212,11 +212,6 @@ impl Staging {
     /// Whether nothing has been written yet.
     pub fn is_empty(&self) -> bool {
         self.length == 0
-    }
-
-    /// The path of the bytes until they are sealed.
-    pub fn file_path(&self) -> &Path {
-        &self.path
     }
 
     /// Starts the write-back of all new bytes, without waiting for it. This also happens automatically every 8 MiB.
