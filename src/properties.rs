@@ -8,10 +8,11 @@ use flotilla_raft::{Answer, Proposal, RepositoryName, Tag};
 use flotilla_storage::{Digest, format};
 use uuid::Uuid;
 
-use crate::admission;
+pub use crate::admission::properties::{image_reference, review};
 use crate::documents::{join, parse_all};
 use crate::peers::secret;
 use crate::registry::oci;
+pub use crate::registry::oci::properties::{condition, content_range, manifest, range};
 use crate::registry::uploads::upload_id;
 use crate::server::peer_api;
 use crate::trust::helm::{HelmFiles, README_MAX, Readme};
@@ -49,40 +50,10 @@ pub fn digest(text: &str) {
     assert_eq!(Digest::from_key(&digest.to_key()), Some(digest));
 }
 
-/// `Range` against content of this size in bytes.
-pub fn range(text: &str, size: u64) {
-    oci::properties::range(text, size);
-}
-
-/// `Content-Range` of a chunk.
-pub fn content_range(text: &str) {
-    oci::properties::content_range(text);
-}
-
-/// A manifest with this `Content-Type`.
-pub fn manifest(content_type: Option<&str>, bytes: &[u8]) {
-    oci::properties::manifest(content_type, bytes);
-}
-
-/// `If-Match`.
-pub fn condition(text: &str) {
-    oci::properties::condition(text);
-}
-
 /// The id in an upload's URL.
 pub fn upload_id(text: &str) {
     let Ok(id) = text.parse::<Uuid>() else { return };
     assert!(upload_id::owner(&id).is_none_or(|owner| owner < 1 << 48));
-}
-
-/// An image reference: it is written in full, and then parsed as the same reference.
-pub fn image_reference(text: &str) {
-    admission::properties::reference(text);
-}
-
-/// The body of a webhook call: a request that is not understood is never allowed.
-pub fn review(bytes: &[u8]) {
-    admission::properties::review(bytes);
 }
 
 /// The range that a peer requests of a blob of this size in bytes.

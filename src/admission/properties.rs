@@ -6,7 +6,8 @@ use super::review::{Review, Unreadable};
 use crate::documents::image_reference::ImageReference;
 use crate::documents::images::ImageRules;
 
-pub(crate) fn reference(text: &str) {
+/// An image reference: it is written in full, and then parsed as the same reference.
+pub fn image_reference(text: &str) {
     let Ok(parsed) = ImageReference::parse(text) else { return };
     let full = parsed.to_string();
     assert_eq!(ImageReference::parse(&full).as_ref(), Ok(&parsed), "{text:?} is {full:?} in full");
@@ -15,7 +16,8 @@ pub(crate) fn reference(text: &str) {
     assert!(!parsed.name().contains(['@', ' ']) && parsed.name().starts_with(&parsed.registry));
 }
 
-pub(crate) fn review(bytes: &[u8]) {
+/// The body of a webhook call: a request that is not understood is never allowed.
+pub fn review(bytes: &[u8]) {
     match Review::parse(bytes, &ImageRules::default()) {
         Ok(review) => {
             let document: Value = serde_json::from_slice(bytes).unwrap_or_default();

@@ -34,14 +34,16 @@ pub(crate) fn path(text: &str) -> Option<RepositoryName> {
     name
 }
 
-pub(crate) fn range(text: &str, size: u64) {
+/// `Range` against content of this size in bytes.
+pub fn range(text: &str, size: u64) {
     let RequestedRanges::Parts(parts) = ranges::parse(text, size) else { return };
     assert!(!parts.is_empty());
     assert!(parts.iter().all(|part| part.start < part.end && part.end <= size));
     assert!(parts.iter().map(|part| part.end - part.start).sum::<u64>() <= size);
 }
 
-pub(crate) fn content_range(text: &str) {
+/// `Content-Range` of a chunk.
+pub fn content_range(text: &str) {
     if let Some(range) = ChunkRange::parse(text) {
         let first = range.first();
         let length = range.length();
@@ -49,7 +51,8 @@ pub(crate) fn content_range(text: &str) {
     }
 }
 
-pub(crate) fn manifest(content_type: Option<&str>, bytes: &[u8]) {
+/// A manifest with this `Content-Type`.
+pub fn manifest(content_type: Option<&str>, bytes: &[u8]) {
     let Ok(document) = ManifestDocument::parse(content_type, bytes) else { return };
     // The media type is sent as a header later.
     assert!(HeaderValue::try_from(document.media_type.as_str()).is_ok(), "{:?}", document.media_type);
@@ -58,6 +61,7 @@ pub(crate) fn manifest(content_type: Option<&str>, bytes: &[u8]) {
     assert!(document.subject.is_some() || document.annotations.is_empty());
 }
 
-pub(crate) fn condition(text: &str) {
+/// `If-Match`.
+pub fn condition(text: &str) {
     let _ = condition::parse(text);
 }
