@@ -87,38 +87,24 @@ pub(super) enum Cluster {
 impl Cluster {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Status(status) => status.run(),
-            Self::Resize(resize) => {
-                api::run(resize.run())?;
-                Ok(ExitCode::SUCCESS)
-            }
+            Self::Status(status) => return status.run(),
+            Self::Resize(resize) => api::run(resize.run())?,
             Self::AbandonRestore { node, consent } => {
-                api::run(crate::tools::backup::abandon_restore(&node, consent.yes))?;
-                Ok(ExitCode::SUCCESS)
+                api::run(crate::tools::backup::abandon_restore(&node, consent.yes))?
             }
             Self::MarkGap { node } => {
                 api::run(node.send(Method::POST, "/api/v1/restore/gap", |request| request))?;
                 say("The audit log now has a gap that ends at this moment.");
-                Ok(ExitCode::SUCCESS)
             }
             Self::Upgrade { consent, node } => {
                 api::run(complete_upgrade(&node, consent))?;
-                say(format_args!("The upgrade is complete."));
-                Ok(ExitCode::SUCCESS)
+                say("The upgrade is complete.");
             }
-            Self::ConfirmMove { query, .. } => {
-                api::run(confirm_move(query))?;
-                Ok(ExitCode::SUCCESS)
-            }
-            Self::ResetTime(reset) => {
-                api::run(reset.run())?;
-                Ok(ExitCode::SUCCESS)
-            }
-            Self::Recover(recover) => {
-                api::run(recover.run())?;
-                Ok(ExitCode::SUCCESS)
-            }
+            Self::ConfirmMove { query, .. } => api::run(confirm_move(query))?,
+            Self::ResetTime(reset) => api::run(reset.run())?,
+            Self::Recover(recover) => api::run(recover.run())?,
         }
+        Ok(ExitCode::SUCCESS)
     }
 }
 

@@ -1,7 +1,6 @@
 //! `flotilla completions`: lets a shell complete commands, options and kinds of documents, and writes the man pages.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::builder::PossibleValuesParser;
@@ -28,14 +27,14 @@ pub(super) struct Completions {
 }
 
 impl Completions {
-    pub(super) fn run(self, program: Command) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self, program: Command) -> anyhow::Result<()> {
         if let Some(directory) = &self.man_pages {
             let count = write_man_pages(program, directory)?;
             complain(format_args!("wrote {} to {}", counted(count, "man page"), directory.display()));
         } else if let Some(shell) = self.shell {
             say_lines(script(program, shell)?.trim_end());
         }
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 }
 

@@ -1,7 +1,6 @@
 //! `flotilla credential-provider`
 
 use std::io::{IsTerminal as _, stdin};
-use std::process::ExitCode;
 
 use anyhow::ensure;
 
@@ -17,12 +16,12 @@ use crate::values::text;
 pub(super) struct CredentialProvider {}
 
 impl CredentialProvider {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         ensure!(
             !stdin().is_terminal(),
             "this command is for the kubelet. To install it, run flotilla node-setup with --credentials-for"
         );
         say(respond(&text::read_stdin()?)?);
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 }

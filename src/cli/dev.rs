@@ -1,7 +1,6 @@
 //! The arguments of `flotilla dev`.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -83,7 +82,7 @@ struct NodeCommand {
 }
 
 impl Dev {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         // This must be the only thread, because nodes end with the thread that started them (see `platform`).
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
@@ -91,8 +90,7 @@ impl Dev {
                 Some(DevCommand::Node(node)) => node.run().await,
                 None => self.start.run().await,
             }
-        })?;
-        Ok(ExitCode::SUCCESS)
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context as _, bail, ensure};
@@ -61,7 +61,7 @@ struct EditedFile {
 }
 
 impl Edit {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let editor = editor()?;
         let (revision, before) = api::run(self.beginning())?;
         self.warn_of_source(&before)?;
@@ -76,18 +76,18 @@ impl Edit {
                 file.remove();
                 closed?;
                 say("Nothing was changed.");
-                return Ok(ExitCode::SUCCESS);
+                return Ok(());
             }
             let applied = closed.and_then(|()| self.apply(&file, revision));
             // A change can take effect despite an error, and a node can leave out a part without one.
             if self.is_in_force(&file) {
                 file.remove();
-                return applied.map(|()| ExitCode::SUCCESS);
+                return applied;
             }
             let path = path_argument(&file.path);
             let Err(error) = applied else {
                 complain(format_args!("note: your text stays in {path}, because the stored one may differ from it"));
-                return Ok(ExitCode::SUCCESS);
+                return Ok(());
             };
 
             complain_of(&error);

@@ -1,7 +1,5 @@
 //! `flotilla inspect`: what is known about an image.
 
-use std::process::ExitCode;
-
 use bytesize::ByteSize;
 use reqwest::{Method, RequestBuilder};
 
@@ -39,7 +37,7 @@ pub(super) struct Inspect {
 }
 
 impl Inspect {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let lists = [("findings", &self.findings), ("packages", &self.packages)];
         let mut query = Vec::from_iter(lists.into_iter().filter_map(|(name, text)| Some((name, text.clone()?))));
         query.push(("image", self.image.to_string()));
@@ -56,7 +54,7 @@ impl Inspect {
         if found.has_more_findings || found.has_more_packages {
             complain("warning: there are more rows; name a text to look for");
         }
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
@@ -85,7 +84,7 @@ pub(super) enum RegistryCommand {
 }
 
 impl LoginCommand {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let mut registries = Registries::load()?;
         let registry = self.registry(&registries)?;
         let address = &registry.address;
@@ -231,7 +230,7 @@ async fn verify(registry: &KnownRegistry, credentials: &Credentials) -> anyhow::
 }
 
 /// Stores the choice of a registry, and warns of what overrides it.
-fn choose(registries: &Registries) -> anyhow::Result<ExitCode> {
+fn choose(registries: &Registries) -> anyhow::Result<()> {
     registries.save()?;
     say(format_args!("Commands now use {}.", registries.current().map_or("", |known| known.address.name())));
     let variables = ["FLOTILLA_URL", "FLOTILLA_USER", "FLOTILLA_SECRET_FILE"];
@@ -241,11 +240,11 @@ fn choose(registries: &Registries) -> anyhow::Result<ExitCode> {
     if std::path::Path::new(api::SECRET_FILE).exists() {
         complain(format_args!("warning: in this directory, {} takes precedence", api::SECRET_FILE));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 impl Logout {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let mut registries = Registries::load()?;
         let known = match &self.registry {
             Some(address) => registries.named(address),
@@ -266,7 +265,7 @@ impl Logout {
         }
         let result = if is_known || had_login { "Logged out of" } else { "You were not logged in to" };
         say(format_args!("{result} {}.", address.name()));
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 }
 
@@ -279,7 +278,7 @@ struct ProfileAt {
 }
 
 impl Whoami {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let node = &self.query.node;
         let found = api::run(async {
             let response =
@@ -287,8 +286,7 @@ impl Whoami {
             let url = node.url().map(Url::origin).map(|origin| origin.ascii_serialization()).unwrap_or_default();
             Ok(ProfileAt { url, profile: api::accepted(response).await?.json().await? })
         })?;
-        self.query.show(&found, described)?;
-        Ok(ExitCode::SUCCESS)
+        self.query.show(&found, described)
     }
 }
 
@@ -324,7 +322,7 @@ struct ListedRegistry {
 }
 
 impl RegistryCommand {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let mut registries = Registries::load()?;
         match self {
             Self::Use { registry } => {
@@ -338,8 +336,7 @@ impl RegistryCommand {
                     current: registries.current() == Some(known),
                     has_ca: known.ca.is_some(),
                 });
-                format.show(&ListedRegistries { registries: listed.collect() }, listed_text)?;
-                Ok(ExitCode::SUCCESS)
+                format.show(&ListedRegistries { registries: listed.collect() }, listed_text)
             }
         }
     }

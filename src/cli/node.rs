@@ -1,6 +1,5 @@
 //! `flotilla node`: lists, drains, replaces, removes and rebuilds members of the cluster.
 
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -201,7 +200,7 @@ impl Rebuild {
 }
 
 impl NodeCommand {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         api::run(async {
             match self {
                 Self::Drain(drain) => drain.run().await,
@@ -211,8 +210,7 @@ impl NodeCommand {
                 Self::Rebuild(rebuild) => rebuild.run().await,
                 Self::List(list) => list.run().await,
             }
-        })?;
-        Ok(ExitCode::SUCCESS)
+        })
     }
 }
 
@@ -265,7 +263,7 @@ impl Decommission {
     /// Moves its data to the other nodes.
     pub(super) async fn drain(&self) -> anyhow::Result<()> {
         let name = &self.member;
-        let before = self.look().await?;
+        let (before, _) = self.look_around().await?;
         ensure!(
             before.reachable,
             "{name} is unreachable, so its data cannot be moved. Start it again. If that is impossible, run \
@@ -316,10 +314,6 @@ impl Decommission {
                 answer => return answer.map(drop),
             }
         }
-    }
-
-    async fn look(&self) -> anyhow::Result<NodeStatus> {
-        Ok(self.look_around().await?.0)
     }
 
     /// The member, and the names of all that are unreachable.

@@ -1,7 +1,6 @@
 //! The arguments of `flotilla node-setup`.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use reqwest::Url;
 
@@ -88,7 +87,7 @@ pub(super) struct NodeSetupArguments {
 }
 
 impl NodeSetupArguments {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let setup = NodeSetup {
             registries: self.registries,
             mirrors: self.mirrors,

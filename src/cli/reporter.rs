@@ -1,7 +1,6 @@
 //! `flotilla reporter`: starts a reporter, and lists the clusters that report.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use super::options::Query;
 use crate::client::api::{self, Node};
@@ -54,16 +53,15 @@ pub(super) fn cluster(text: &str) -> Result<String, &'static str> {
 }
 
 impl ReporterCommand {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        let done = api::run(async {
+    pub(super) fn run(self) -> anyhow::Result<()> {
+        api::run(async {
             match self {
                 Self::Run(ReporterArguments { cluster, kubeconfig, once, node }) => {
                     Reporter { cluster, kubeconfig, once, node }.run().await
                 }
                 Self::List(query) => list(&query).await,
             }
-        });
-        done.map(|()| ExitCode::SUCCESS)
+        })
     }
 }
 

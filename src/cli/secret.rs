@@ -1,7 +1,6 @@
 //! `flotilla secret` and `flotilla ca`: the file that all nodes of a cluster share.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use anyhow::Context as _;
 use rustix::fs::{FileType, Mode};
@@ -42,11 +41,11 @@ pub(super) struct Ca {
 }
 
 impl SecretCommand {
-    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(self) -> anyhow::Result<()> {
         let Self::New(New { names }) = self;
         make_output_private().context("cannot make the file private")?;
         say_lines(secret::generate(&names)?.trim_end());
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 }
 
@@ -60,7 +59,7 @@ fn make_output_private() -> rustix::io::Result<()> {
 }
 
 impl Ca {
-    pub(super) fn run(mut self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(mut self) -> anyhow::Result<()> {
         if self.secret_file.as_os_str() == SECRET_FILE
             && !self.secret_file.exists()
             && let Some(local) = ConfiguredNode::configured()
@@ -74,6 +73,6 @@ impl Ca {
             self.secret_file.display()
         );
         say_lines(secret::read(&self.secret_file)?.authority);
-        Ok(ExitCode::SUCCESS)
+        Ok(())
     }
 }

@@ -1,6 +1,5 @@
 //! `flotilla watch`: prints every change to tags and manifests as it happens.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -43,11 +42,11 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub(super) fn run(mut self) -> anyhow::Result<ExitCode> {
+    pub(super) fn run(mut self) -> anyhow::Result<()> {
         api::run(async {
             tokio::select! {
                 error = self.follow_on() => Err(error),
-                () = output_closed() => Ok(ExitCode::SUCCESS),
+                () = output_closed() => Ok(()),
             }
         })
     }

@@ -21,7 +21,6 @@ mod watch;
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use reqwest::Url;
@@ -61,11 +60,11 @@ pub(crate) struct NodeSetup {
 
 impl NodeSetup {
     /// Sets the machine up, undoes that, or checks it.
-    pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
         if self.check
             && let Some(file) = &self.status_file
         {
-            return status::check(file).map(|()| ExitCode::SUCCESS);
+            return status::check(file);
         }
         if let Some(other) = self.credentials_for.iter().find(|name| !self.registries.contains(name)) {
             bail!("--credentials-for {other}: it would get the tokens of pods, but is not named with --registry");
@@ -75,7 +74,7 @@ impl NodeSetup {
         let done = self.run_with(runtime.handle());
         // A lookup in DNS may still be running.
         runtime.shutdown_background();
-        done.map(|()| ExitCode::SUCCESS)
+        done
     }
 
     fn run_with(&self, runtime: &Handle) -> anyhow::Result<()> {
