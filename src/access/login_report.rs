@@ -211,8 +211,7 @@ fn shown_value(value: &Value) -> Option<String> {
     match value {
         Value::String(text) if text.starts_with("eyJ") => None,
         Value::String(text) if text.len() > TEXT_MAX => {
-            let end = (0..=TEXT_MAX).rfind(|end| text.is_char_boundary(*end))?;
-            Some(format!("{}…", &text[..end]))
+            Some(format!("{}…", &text[..text.floor_char_boundary(TEXT_MAX)]))
         }
         Value::String(text) => Some(text.clone()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),

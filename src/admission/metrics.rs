@@ -12,23 +12,11 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use serde::{Deserialize, Serialize};
 
+use super::review::{POD_RESOURCES, TEMPLATES};
+
 /// How many denials are remembered, and the longest text in one of them, in bytes.
 const DENIALS_MAX: usize = 20;
 const DENIAL_TEXT_MAX: usize = 1000;
-
-/// Resources with a label of their own. The others share one, because clients could make up any number of names.
-const RESOURCES: [&str; 10] = [
-    "pods",
-    "pods/ephemeralcontainers",
-    "podtemplates",
-    "replicationcontrollers",
-    "deployments",
-    "replicasets",
-    "statefulsets",
-    "daemonsets",
-    "jobs",
-    "cronjobs",
-];
 
 /// The labels of a response.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -132,5 +120,7 @@ impl Metrics {
 
 /// The label of a resource.
 pub(crate) fn resource(name: &str) -> &'static str {
-    RESOURCES.into_iter().find(|known| *known == name).unwrap_or("other")
+    // The others share one label, because clients could make up any number of names.
+    let mut known = POD_RESOURCES.into_iter().chain(TEMPLATES.map(|(_, resource, _)| resource));
+    known.find(|known| *known == name).unwrap_or("other")
 }

@@ -108,12 +108,11 @@ pub(super) async fn transact(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
-    let Object(transaction): Object<Transaction> =
-        serde_json::from_slice(&body).map_err(|error| refused(error.to_string()))?;
+    let Object(transaction): Object<Transaction> = serde_json::from_slice(&body).map_err(refused)?;
     let Transaction { changes, dry_run } = transaction;
     let originals = Vec::from_iter(changes.iter().filter_map(|change| change.original));
     if !originals.is_empty() && changes.iter().any(|change| change.original.is_none() || change.digest.is_none()) {
-        return Err(refused("if one change has `original`, all need it, and a digest".to_owned()));
+        return Err(refused("if one change has `original`, all need it, and a digest"));
     }
     let changed = change_in_order(&node, &request, checked(changes)?, originals, dry_run).await?;
     Ok(at_revision(changed.revision, Freshness::Current, &changed))
@@ -264,7 +263,7 @@ impl Change {
 }
 
 fn odd_condition() -> HttpError {
-    refused("use either if_match with \"*\" or a digest in double quotes, or if_none_match with \"*\"".into())
+    refused("use either if_match with \"*\" or a digest in double quotes, or if_none_match with \"*\"")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Named documents of access and retention rules. The default document gives each a path, outside which it has no effect.
 
 use flotilla_raft::{DocumentKind, DocumentName};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use super::InvalidDocument;
 use super::account::check_name;
@@ -10,7 +10,7 @@ use super::references::References;
 use super::stand_ins;
 use super::teams::{Paths, Team, Teams};
 use crate::values::name;
-use crate::values::syntax::{or_empty, present};
+use crate::values::syntax::{present, present_or_empty};
 
 /// The name of the document that has none.
 pub(super) const DEFAULT: &str = "default";
@@ -31,16 +31,12 @@ pub(super) struct Delegation {
     /// Only in the access document: the clients that look after this team. They may manage the path, and change the
     /// access document, the retention document and the robots of the team. With this field, the entry also delegates
     /// retention.
-    #[serde(default, deserialize_with = "listed_owners")]
+    #[serde(default, deserialize_with = "present_or_empty")]
     #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Subject>>))]
     pub(super) owners: Option<Vec<String>>,
     /// Only with `owners`: whether they may let anonymous clients pull.
     #[serde(default, deserialize_with = "present")]
     public: Option<bool>,
-}
-
-fn listed_owners<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
-    or_empty(from).map(Some)
 }
 
 /// The place of a document among those of its kind.

@@ -3,14 +3,14 @@
 use std::fmt;
 
 use flotilla_raft::rules::GlobMatcher;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::image_pattern::{Pattern, namespace};
 use super::scan_limit::excepted_finding;
 #[cfg(test)]
 use super::stand_ins;
 use crate::values::duration;
-use crate::values::syntax::or_empty;
+use crate::values::syntax::present_or_empty;
 use crate::values::timestamp::rfc3339;
 
 /// The most patterns in a list of an exception.
@@ -26,17 +26,17 @@ const REASON_MAX: usize = 200;
 pub(crate) struct WrittenException {
     /// The images, with the same patterns as the rule. Without this, all of them.
     #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Glob>>, min_items = 1))]
-    #[serde(default, deserialize_with = "list")]
+    #[serde(default, deserialize_with = "present_or_empty")]
     images: Option<Vec<String>>,
     /// The namespaces. Without this, all of them.
     #[cfg_attr(test, schema(value_type = Option<Vec<stand_ins::Glob>>, min_items = 1))]
-    #[serde(default, deserialize_with = "list")]
+    #[serde(default, deserialize_with = "present_or_empty")]
     namespaces: Option<Vec<String>>,
     /// For the requirement `scanned`: the ids of the vulnerabilities that are accepted, or `no-packages`,
     /// `unknown-distribution`, `end-of-life` or `scan-failed`. The rest of the rule still applies. This needs `images`, `reason` and
     /// `until`.
     #[cfg_attr(test, schema(min_items = 1))]
-    #[serde(default, deserialize_with = "list")]
+    #[serde(default, deserialize_with = "present_or_empty")]
     findings: Option<Vec<String>>,
     /// Why the exception exists. It is shown wherever the exception is.
     reason: Option<String>,
@@ -116,11 +116,6 @@ impl fmt::Display for Exception {
         }
         self.reason.as_ref().map_or(Ok(()), |reason| write!(out, " ({reason})"))
     }
-}
-
-/// Reads a field that is there. One whose entries were all commented out must not widen the exception.
-fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
-    or_empty(from).map(Some)
 }
 
 fn compiled<T>(

@@ -133,7 +133,8 @@ impl PeerClient {
     pub(crate) async fn promise(&self, peer: &Member, digest: &Digest) -> Result<Option<(u64, u64)>, PeerError> {
         let answer = self.send(peer, self.control.head(self.blob_url(peer, digest))).await;
         match answer {
-            Ok(response) => Ok(content_length(response.headers()).zip(promised(&response))),
+            // For a response to HEAD, `Response::content_length` is the length of its own body, which is empty.
+            Ok(response) => Ok(header(&response, CONTENT_LENGTH.as_str()).zip(header(&response, PROMISED_HEADER))),
             Err(PeerError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -468,12 +469,8 @@ fn header(response: &Response, name: &str) -> Option<u64> {
     response.headers().get(name)?.to_str().ok()?.parse().ok()
 }
 
-fn promised(response: &Response) -> Option<u64> {
-    header(response, PROMISED_HEADER)
-}
-
 fn promised_by(peer: &Member, response: Response) -> Result<u64, PeerError> {
-    promised(&response).ok_or(PeerError::Refused { node: peer.id, status: response.status() })
+    header(&response, PROMISED_HEADER).ok_or(PeerError::Refused { node: peer.id, status: response.status() })
 }
 
 /// A client's request to an upload session of another node.
@@ -484,11 +481,6 @@ pub(crate) struct UploadTarget<'a> {
     pub(crate) upload: Uuid,
     /// The query, as the client sent it.
     pub(crate) query: &'a str,
-}
-
-// For a response to HEAD, `Response::content_length` is the length of its own body, which is empty.
-fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
 fn sync_timeout(size: u64) -> Duration {

@@ -55,7 +55,7 @@ pub(crate) fn keep_cluster(dir: &Path, cluster_id: Uuid) -> anyhow::Result<()> {
 
 /// Forgets which cluster the data in `dir` belongs to. Does blocking I/O.
 pub(crate) fn forget_cluster(dir: &Path) -> anyhow::Result<()> {
-    remove(&dir.join(CLUSTER_FILE))
+    Ok(durable_file::remove(&dir.join(CLUSTER_FILE))?)
 }
 
 /// Forgets which cluster the data in `dir` belongs to, but remembers it as the former one. Does blocking I/O.
@@ -69,13 +69,6 @@ pub(crate) fn leave_cluster(dir: &Path) -> anyhow::Result<()> {
 /// The cluster from which the data in `dir` was recovered. Does blocking I/O.
 pub(crate) fn former_cluster_of(dir: &Path) -> anyhow::Result<Option<Uuid>> {
     read_cluster(&dir.join(FORMER_CLUSTER_FILE))
-}
-
-fn remove(path: &Path) -> anyhow::Result<()> {
-    if path.exists() {
-        durable_file::remove(path)?;
-    }
-    Ok(())
 }
 
 fn parse(text: &[u8]) -> Option<NodeId> {

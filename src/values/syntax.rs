@@ -157,6 +157,11 @@ pub(crate) fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>
     Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
+/// Reads a list that is there. One whose entries were all commented out is empty, not missing, which could widen a rule.
+pub(crate) fn present_or_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    or_empty(from).map(Some)
+}
+
 /// Reads a field that may be missing, but not null.
 pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)

@@ -20,6 +20,7 @@ use crate::documents::scan_limit::ScanLimit;
 use crate::http::error::{HttpError, blocking_http};
 use crate::kubernetes::survey::{Survey, WebhookReach};
 use crate::trust::scanning::summary::ScanResult;
+use crate::values::text::first_of;
 
 /// How long the summaries of one cluster may be read.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -228,7 +229,7 @@ impl PolicyReach {
         if !self.namespaces.iter().any(|namespace| policy.selects(namespace)) {
             return vec![format!(
                 "namespaces: it matches none that has workloads and is checked; these are {}",
-                first_few(&self.namespaces)
+                first_of(&Vec::from_iter(&self.namespaces), NAMED_MAX)
             )];
         }
         let mut warnings = Vec::new();
@@ -245,14 +246,9 @@ impl PolicyReach {
             warnings.push(format!(
                 "workloads name tags that are not pinned: {}. If such a tag moves, new pods get an image that may be denied. \
                  Name digests, or set `pin: templates` and deploy again",
-                first_few(&self.movable)
+                first_of(&Vec::from_iter(&self.movable), NAMED_MAX)
             ));
         }
         warnings
     }
-}
-
-fn first_few(names: &BTreeSet<String>) -> String {
-    let first = Vec::from_iter(names.iter().take(NAMED_MAX).map(String::as_str)).join(", ");
-    if names.len() > NAMED_MAX { format!("{first} and {} more", names.len() - NAMED_MAX) } else { first }
 }

@@ -18,8 +18,8 @@ const ROWS_MAX: usize = 1000;
 
 /// The rows of the reports that a tab shows.
 pub(super) fn wanted_rows(request: &HttpRequest, tab: ImageTab) -> WantedRows {
-    let findings = findings_filter(request);
-    let packages = packages_filter(request);
+    let findings = filter_text(request, "findings");
+    let packages = filter_text(request, "packages");
     match tab {
         ImageTab::Overview => WantedRows { findings: Some(String::new()), packages: None, limit: WORST_MAX },
         ImageTab::Findings => WantedRows { findings: Some(findings), packages: None, limit: ROWS_MAX },
@@ -28,12 +28,8 @@ pub(super) fn wanted_rows(request: &HttpRequest, tab: ImageTab) -> WantedRows {
     }
 }
 
-fn findings_filter(request: &HttpRequest) -> String {
-    limited(query(request, "findings").unwrap_or_default().trim()).to_owned()
-}
-
-fn packages_filter(request: &HttpRequest) -> String {
-    limited(query(request, "packages").unwrap_or_default().trim()).to_owned()
+fn filter_text(request: &HttpRequest, list: &str) -> String {
+    limited(query(request, list).unwrap_or_default().trim()).to_owned()
 }
 
 /// Marks a statement for which no signer of this registry vouches.
@@ -96,7 +92,7 @@ pub(super) fn worst_findings(page: &ImagePage<'_>) -> Markup {
 /// The tab with the findings.
 pub(super) fn findings_tab(page: &ImagePage<'_>) -> Markup {
     let inspection = &page.inspection;
-    let text = findings_filter(page.named.request);
+    let text = filter_text(page.named.request, "findings");
     let advice = if text.is_empty() { "The current scans list none." } else { "None matches this filter." };
     html! {
         (incomplete(inspection.findings_gap.as_deref()))
@@ -137,7 +133,7 @@ fn findings_table(inspection: &Inspection) -> Markup {
 /// The tab with the packages.
 pub(super) fn packages_tab(page: &ImagePage<'_>) -> Markup {
     let inspection = &page.inspection;
-    let text = packages_filter(page.named.request);
+    let text = filter_text(page.named.request, "packages");
     let has_list = inspection.attachments.iter().any(|one| one.packages.is_some());
     let advice =
         if has_list { "No report lists such a package." } else { "They are unknown, because there is no SBOM." };

@@ -1,7 +1,6 @@
 //! Blobs: pull, delete, and mount from another repository. Pushes are in `uploads`.
 
 use actix_web::http::Method;
-use actix_web::http::header::LOCATION;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use flotilla_raft::rules::PUSH_MS;
 use flotilla_raft::{Command, LinkRecord, ReadError, Refusal, RepositoryName, actor};
@@ -9,13 +8,14 @@ use flotilla_storage::Digest;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+use super::Oci;
 use super::content;
-use super::{DOCKER_CONTENT_DIGEST, Oci};
+use super::uploads::created;
 use crate::http::FLOTILLA_REVISION;
+use crate::http::decimal;
 use crate::http::error::HttpError;
 use crate::http::record::HandlerNotes;
 use crate::http::request::query;
-use crate::http::{checked, decimal};
 use crate::process::request_id;
 use crate::registry::view::{Handout, Item, Purpose, Repository, View};
 
@@ -94,7 +94,7 @@ pub(crate) async fn mount(
         if let Some(touch) = touch(oci, repository, &digest, &held) {
             touch.await;
         }
-        return Ok(Some(mounted(repository, &digest, held.revision)));
+        return Ok(Some(created(repository, &digest, held.revision)));
     }
 
     // The client must be allowed to pull from the source. Otherwise, anyone could get any blob by its digest.
@@ -126,7 +126,7 @@ pub(crate) async fn mount(
     let command = Command::MountBlob { repository: repository.clone(), from, digest };
     let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     match answer.result {
-        Ok(_) => Ok(Some(mounted(repository, &digest, answer.revision))),
+        Ok(_) => Ok(Some(created(repository, &digest, answer.revision))),
         Err(Refusal::BlobUnknown | Refusal::RepositoryUnknown | Refusal::HoldersGone) => Ok(None),
         Err(refusal) => Err(refusal.into()),
     }
@@ -172,12 +172,4 @@ fn size_at_source(view: &View, source: Option<&Repository>, digest: &Digest) -> 
     let file_size = registry.file_blob(digest)?;
     let inline_size = registry.body(digest)?.map(|body| body.len() as u64);
     Ok(file_size.or(inline_size))
-}
-
-fn mounted(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpResponse {
-    HttpResponse::Created()
-        .insert_header((LOCATION, checked(format_args!("/v2/{repository}/blobs/{digest}"))))
-        .insert_header((DOCKER_CONTENT_DIGEST, checked(digest)))
-        .insert_header((FLOTILLA_REVISION, decimal(revision)))
-        .finish()
 }

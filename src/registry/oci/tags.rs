@@ -8,10 +8,10 @@ use serde_json::json;
 
 use super::Oci;
 use super::extract::encoded;
-use crate::http::FLOTILLA_REVISION;
+use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
-use crate::http::{checked, decimal};
+use crate::http::revision::answer;
 use crate::registry::view::{Repository, View};
 
 /// The most entries on one page.
@@ -102,11 +102,7 @@ impl Page {
         let has_more = entries.len() > limit;
         entries.truncate(limit);
 
-        let mut response = HttpResponse::Ok();
-        response.insert_header((FLOTILLA_REVISION, decimal(revision)));
-        if let Some(warning) = freshness.warning() {
-            response.insert_header(warning);
-        }
+        let mut response = answer(revision, freshness);
         if has_more && let Some(last) = entries.last() {
             response.insert_header((LINK, next_link(path, limit, last)));
         }

@@ -279,7 +279,7 @@ fn received_range(offset: u64) -> String {
     format!("0-{}", offset.saturating_sub(1))
 }
 
-fn created(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpResponse {
+pub(super) fn created(repository: &RepositoryName, digest: &Digest, revision: u64) -> HttpResponse {
     HttpResponse::Created()
         .insert_header((LOCATION, checked(format!("/v2/{repository}/blobs/{digest}"))))
         .insert_header((DOCKER_CONTENT_DIGEST, checked(digest)))

@@ -1,16 +1,14 @@
 //! A team as its owners and auditors see it. Everything here does blocking I/O.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_raft::{DocumentKind, DocumentName, Registry, RepositoryName};
 use flotilla_storage::StorageError;
 
-use super::View;
+use super::{View, if_readable};
 use crate::documents::access::Permission;
 use crate::documents::account::{Robot, RobotToken, account_secret};
-use crate::documents::in_force::{DocumentError, InForce};
-use crate::documents::retention::RetentionRules;
+use crate::documents::in_force::InForce;
 use crate::documents::teams::{Team, Teams};
 
 /// Of how many repositories the pulls are added up.
@@ -136,15 +134,11 @@ impl TeamView {
         Ok(Some(robots))
     }
 
-    /// The retention rules in force within its paths, as [`RetentionRules::in_words`] gives them; `None` if a document
+    /// The retention rules in force within its paths, as `RetentionRules::in_words` gives them; `None` if a document
     /// about retention is unreadable.
     pub(crate) fn retention(&self) -> Result<Option<Vec<(String, String)>>, StorageError> {
-        let rules: Arc<RetentionRules> = match self.documents.retention(&self.registry) {
-            Ok(rules) => rules.content,
-            Err(DocumentError::Unreadable(_)) => return Ok(None),
-            Err(DocumentError::Storage(error)) => return Err(error),
-        };
-        Ok(Some(rules.in_words(&self.team.paths)))
+        let rules = if_readable(self.documents.retention(&self.registry))?;
+        Ok(rules.map(|rules| rules.content.in_words(&self.team.paths)))
     }
 
     /// The pulls of its repositories.

@@ -1,7 +1,7 @@
 //! The directory of a `flotilla dev` cluster: its lock and its files.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -70,7 +70,7 @@ impl Home {
     /// example because a port was in use, can be repeated with another port.
     pub(super) fn mark(&self) -> anyhow::Result<()> {
         let text = format!("# This directory belongs to `flotilla dev`.\n{}", toml::to_string(&self.shape)?);
-        write_whole(&self.dir, MARKER, text.as_bytes())?;
+        durable_file::write_atomically(&self.dir.join(MARKER), text.as_bytes())?;
         let secret = self.secret_file();
         if !secret.exists() {
             durable_file::write_secret_atomically(&secret, secret::generate(&[])?.as_bytes())?;
@@ -97,7 +97,8 @@ impl Home {
 
     /// Replaces dev.json atomically.
     pub(super) fn write_description(&self, description: &Description) -> anyhow::Result<()> {
-        write_whole(&self.dir, DESCRIPTION, (serde_json::to_string_pretty(description)? + "\n").as_bytes())
+        let text = serde_json::to_string_pretty(description)? + "\n";
+        Ok(durable_file::write_atomically(&self.dir.join(DESCRIPTION), text.as_bytes())?)
     }
 
     /// Opens the socket for `flotilla dev node`.
@@ -191,18 +192,6 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
         ),
         Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
     }
-}
-
-fn write_whole(dir: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
-    let path = dir.join(name);
-    let staged = dir.join(format!("{name}.new"));
-    let write = || {
-        let mut file = File::create(&staged)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&staged, &path)
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use flotilla_raft::RepositoryName;
 use flotilla_storage::{Algorithm, Digest};
+use registry_client::image::OCI_MANIFEST;
 use reqwest::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
@@ -19,7 +20,6 @@ use crate::trust::scanning::protocol::{NEWS_WITHIN, NewsRequest, RoundPage, Scan
 use crate::trust::scanning::stored::{SCAN_LABEL, ScanLabel};
 use crate::trust::scanning::summary::ScanSummary;
 
-const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const EMPTY_TYPE: &str = "application/vnd.oci.empty.v1+json";
 
 /// How long a page of the round may take. The first lists all pods.
@@ -78,7 +78,7 @@ impl ScannerConnection {
         let path = format!("/v2/{}/manifests/{}", job.repository, job.digest);
         let response = self.send(Method::GET, &path, |request| request.header(ACCEPT, "*/*")).await?;
         let media_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let media_type = media_type.unwrap_or(MANIFEST_TYPE).to_owned();
+        let media_type = media_type.unwrap_or(OCI_MANIFEST).to_owned();
         let body = response.bytes().await?;
         ensure!(Digest::of(job.digest.algorithm(), &body) == job.digest, "its manifest has arrived damaged");
         Ok((media_type, body))
@@ -109,7 +109,7 @@ impl ScannerConnection {
         let label = serde_json::to_string(&ScanLabel { scan: summary.scan, key: self.key.fingerprint })?;
         let manifest = json!({
             "schemaVersion": 2,
-            "mediaType": MANIFEST_TYPE,
+            "mediaType": OCI_MANIFEST,
             "artifactType": SCAN_TYPE,
             "config": self.upload(repository, EMPTY_TYPE, Bytes::from("{}")).await?,
             "layers": layers,
@@ -118,7 +118,7 @@ impl ScannerConnection {
         });
         let body = manifest.to_string();
         let path = format!("/v2/{repository}/manifests/{}", Digest::of(Algorithm::Sha256, body.as_bytes()));
-        self.send(Method::PUT, &path, |request| request.header(CONTENT_TYPE, MANIFEST_TYPE).body(body)).await.map(drop)
+        self.send(Method::PUT, &path, |request| request.header(CONTENT_TYPE, OCI_MANIFEST).body(body)).await.map(drop)
     }
 
     /// Returns the descriptor of the blob.
