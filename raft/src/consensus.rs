@@ -419,6 +419,11 @@ impl Consensus {
         self.inner.raft.server_metrics().borrow_watched().current_leader
     }
 
+    /// Whether this node takes itself for the leader.
+    pub fn is_leader(&self) -> bool {
+        self.leader() == Some(self.node_id())
+    }
+
     /// How long ago a majority of the voters last answered, accurate to about a second.
     pub fn quorum_lost_for(&self) -> Duration {
         self.inner.liveness.quorum_lost_for()

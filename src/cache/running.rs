@@ -109,7 +109,7 @@ impl Fetcher {
         let settings = registry.kind_revision(DocumentKind::Settings)?;
         let last_round = *self.0.running_cached.lock();
         let is_due = last_round.is_none_or(|(at, revision)| revision != settings || at.elapsed() >= CACHE_INTERVAL);
-        let leads = consensus.leader() == Some(consensus.node_id()) && consensus.quorum_reachable();
+        let leads = consensus.is_leader() && consensus.quorum_reachable();
         if !is_due || !leads || self.0.upstreams.all(registry)?.iter().all(|upstream| upstream.min_age.is_zero()) {
             return Ok(());
         }

@@ -319,7 +319,7 @@ impl Fetcher {
             return Ok(());
         }
         let fetcher = self.clone();
-        let leads = consensus.leader() == Some(consensus.node_id());
+        let leads = consensus.is_leader();
         let unstored = if leads { blocking(move || fetcher.caches_without_answer()).await?? } else { Vec::new() };
 
         let mut asked_count = 0;

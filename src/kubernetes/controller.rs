@@ -42,7 +42,7 @@ impl<Authority: Fn() -> String, Key: Fn() -> Option<String>> Controller<Authorit
         let mut pending: VecDeque<(u64, Notice)> = VecDeque::new();
         loop {
             self.pause().await;
-            let leads = self.consensus.leader() == Some(self.consensus.node_id());
+            let leads = self.consensus.is_leader();
             let mut problem = None;
             if leads {
                 match self.lead().await {
@@ -69,9 +69,7 @@ impl<Authority: Fn() -> String, Key: Fn() -> Option<String>> Controller<Authorit
 
     /// Waits for the next round. A new leader begins at once, because a new installation waits for its objects.
     async fn pause(&self) {
-        let can_lead = || {
-            self.consensus.leader() == Some(self.consensus.node_id()) && self.consensus.identity().cluster_id.is_some()
-        };
+        let can_lead = || self.consensus.is_leader() && self.consensus.identity().cluster_id.is_some();
         let began = Instant::now();
         let mut applied = self.consensus.applied_index();
         if can_lead() {

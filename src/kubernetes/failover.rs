@@ -191,7 +191,7 @@ impl Failover {
     }
 
     fn leads(&self) -> bool {
-        self.consensus.leader() == Some(self.consensus.node_id()) && self.consensus.quorum_reachable()
+        self.consensus.is_leader() && self.consensus.quorum_reachable()
     }
 }
 

@@ -118,10 +118,6 @@ impl Supervisor {
         self.failures.lock().clone()
     }
 
-    fn leads(&self) -> bool {
-        self.consensus.leader() == Some(self.consensus.node_id())
-    }
-
     async fn keep_running<W: Worker>(
         &self,
         task: Task,
@@ -130,7 +126,7 @@ impl Supervisor {
         let mut running = BTreeMap::new();
         loop {
             let applied = self.consensus.applied_index();
-            if self.leads() {
+            if self.consensus.is_leader() {
                 let workers = blocking(wanted.clone()).await.flatten();
                 task.report(workers.map(|workers| self.replace(&mut running, workers)));
             } else {
@@ -175,7 +171,7 @@ impl Supervisor {
         loop {
             sleep(ASK_EVERY).await;
             let leader = self.consensus.leader();
-            if self.leads() || matches!(self.consensus.registry().kind_revision(kind), Ok(0)) {
+            if self.consensus.is_leader() || matches!(self.consensus.registry().kind_revision(kind), Ok(0)) {
                 continue;
             }
             let members = self.consensus.members();

@@ -151,7 +151,7 @@ impl Consensus {
         loop {
             match self.inner.registry.cluster_id() {
                 Ok(Some(cluster_id)) => return tracing::info!(%cluster_id, "this node belongs to a cluster"),
-                Ok(None) if self.leader() == Some(self.node_id()) && self.raise_to_floor().await => {
+                Ok(None) if self.is_leader() && self.raise_to_floor().await => {
                     if let Err(problem) = self.propose_id().await {
                         tracing::debug!(error = %problem, "cannot give the cluster an id yet");
                     }

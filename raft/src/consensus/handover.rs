@@ -53,7 +53,7 @@ impl Consensus {
             ticks.tick().await;
             task.succeeded();
             // An unfit node has been replaced already, although it may not be able to record that.
-            if self.leader() != Some(self.node_id()) || !self.quorum_reachable() || self.why_unfit().is_some() {
+            if !self.is_leader() || !self.quorum_reachable() || self.why_unfit().is_some() {
                 continue;
             }
             let own = self.suitability(self.node_id());

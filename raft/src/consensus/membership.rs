@@ -79,7 +79,7 @@ impl Consensus {
         match self.change(add(BTreeMap::from([(id, record)]))).await {
             Ok(()) => JoinReply::Member(self.members().to_vec()),
             // Without a majority, this node may still consider itself the leader.
-            Err(_) if self.leader() != Some(self.node_id()) || !self.quorum_reachable() => JoinReply::NotLeader(None),
+            Err(_) if !self.is_leader() || !self.quorum_reachable() => JoinReply::NotLeader(None),
             Err(problem) => JoinReply::Refused(problem),
         }
     }

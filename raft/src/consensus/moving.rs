@@ -212,7 +212,7 @@ impl Consensus {
             _ => None,
         });
         replies.extend(self.announce(&announcement, &leaders.collect()).await);
-        if self.leader() == Some(self.node_id()) {
+        if self.is_leader() {
             replies.push(self.announced(announcement).await);
         }
 
@@ -248,7 +248,7 @@ impl Consensus {
 
         let record_differs = self.inner.routes.logged(self.node_id()).is_some_and(|record| record != *self.record());
         let is_forgotten = called.unwrap_or(since).elapsed() > FORGOTTEN_AFTER
-            && self.leader() != Some(self.node_id())
+            && !self.is_leader()
             && !self.other_members().is_empty();
         if state != MoveState::Settled || record_differs || is_forgotten {
             return Some(state);

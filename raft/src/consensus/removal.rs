@@ -108,7 +108,7 @@ impl Consensus {
     /// Removes a member, if this node is the leader. A leader that is to be removed hands over first, and its successor
     /// removes it.
     pub(crate) async fn remove_here(&self, id: NodeId, how: Removal) -> RemoveReply {
-        if self.leader() != Some(self.node_id()) {
+        if !self.is_leader() {
             return RemoveReply::NotLeader;
         }
 
@@ -148,7 +148,7 @@ impl Consensus {
         match removed.await {
             Ok(()) => RemoveReply::Removed(lost),
             // The new leader completes the removal.
-            Err(_) if self.leader() != Some(self.node_id()) => RemoveReply::NotLeader,
+            Err(_) if !self.is_leader() => RemoveReply::NotLeader,
             Err(problem) => RemoveReply::Refused(problem),
         }
     }

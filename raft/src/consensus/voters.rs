@@ -186,7 +186,7 @@ impl Consensus {
                 return;
             }
             self.follow_level();
-            if self.leader() != Some(self.node_id()) || !self.quorum_reachable() {
+            if !self.is_leader() || !self.quorum_reachable() {
                 kept_up.clear();
                 replacements.clear();
                 task.succeeded();

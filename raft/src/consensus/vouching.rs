@@ -60,7 +60,7 @@ impl Consensus {
             }
         }
 
-        if self.leader() != Some(self.node_id()) {
+        if !self.is_leader() {
             let leader = self.leader().and_then(|leader| self.inner.routes.logged(leader));
             return AnnounceReply::NotLeader(leader.map(|leader| leader.peer_address));
         }

@@ -112,7 +112,7 @@ impl RunningWorkloads {
     pub(crate) fn start(&self, tasks: &Tasks) {
         tasks.every("running images", COUNT_EVERY, self, |this| async move {
             let needs_watching = |policy: &Policy| limits_age(policy) || policy.exceptions().next().is_some();
-            let is_wanted = this.leads()
+            let is_wanted = this.consensus.is_leader()
                 && this.clusters(None).await.is_ok()
                 && (this.config.kubernetes_release.is_some()
                     || !this.is_connected()
@@ -137,7 +137,7 @@ impl RunningWorkloads {
     /// Adds the metric. Only the leader has values, so that a sum over all nodes is right.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let images = Family::<[(&str, &str); 1], Gauge>::default();
-        let counted = if self.leads() { *self.counted.lock() } else { None };
+        let counted = if self.consensus.is_leader() { *self.counted.lock() } else { None };
         if let Some(counts) = counted {
             images.get_or_create(&[("would_start", "true")]).set(counts.would_start as i64);
             images.get_or_create(&[("would_start", "false")]).set(counts.would_not_start as i64);
@@ -151,11 +151,7 @@ impl RunningWorkloads {
 
     /// The problems that the last count has found. Only the leader has any.
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        if self.leads() { self.problems.lock().clone() } else { Vec::new() }
-    }
-
-    fn leads(&self) -> bool {
-        self.consensus.leader() == Some(self.consensus.node_id())
+        if self.consensus.is_leader() { self.problems.lock().clone() } else { Vec::new() }
     }
 
     /// Whether this node knows a Kubernetes cluster.

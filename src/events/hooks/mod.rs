@@ -172,7 +172,7 @@ impl Hooks {
 
     /// What to do if a test succeeds while an event is failing. Only then can it help to skip the event.
     fn note_about_failure(&self, name: &str, event: Place) -> String {
-        if self.consensus.leader() != Some(self.consensus.node_id()) {
+        if !self.consensus.is_leader() {
             return format!(
                 "event {event} has failed on the leader, whose files or network may differ. If `flotilla hook list` \
                  still shows it in a minute, repeat this test with the --url of the leader"

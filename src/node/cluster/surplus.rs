@@ -54,7 +54,7 @@ impl Shrinking {
         if !recorded.keys().eq(&surplus) {
             return self.record(size.replicas).await;
         }
-        if self.consensus.leader() != Some(self.consensus.node_id()) {
+        if !self.consensus.is_leader() {
             *self.noted.lock() = None;
             return Ok(());
         }

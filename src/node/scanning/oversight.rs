@@ -64,7 +64,7 @@ async fn run(node: Data<Node>, task: Task) {
     loop {
         task.begin(LONG_ROUND);
         let mut problems = Ok(Vec::new());
-        if node.consensus.leader() == Some(node.consensus.node_id()) {
+        if node.consensus.is_leader() {
             problems = oversight.look(&node).await;
         } else {
             oversight = Oversight::default();
