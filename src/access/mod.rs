@@ -183,6 +183,7 @@ struct Bearer {
 }
 
 /// The answer of [`Access::explain`].
+#[derive(Default)]
 pub(crate) struct Explained {
     /// `None` if it may not.
     pub(crate) reason: Option<Reason>,
@@ -492,14 +493,7 @@ impl Access {
         repository: Option<&RepositoryName>,
     ) -> Result<Explained, LoginError> {
         if !self.0.is_required {
-            return Ok(Explained {
-                reason: Some(Reason::Open),
-                exists: true,
-                rule: None,
-                team: None,
-                near_miss: String::new(),
-                issuer_groups: None,
-            });
+            return Ok(Explained { reason: Some(Reason::Open), exists: true, ..Explained::default() });
         }
         let accounts = self.accounts().await?;
         let client = match Actor::parse(name) {

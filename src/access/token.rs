@@ -110,7 +110,7 @@ pub(crate) fn scope(needed: Permission, repository: Option<&RepositoryName>) -> 
 }
 
 /// The signed content of a token.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claims {
     pub(super) cluster: Uuid,
     /// The account; empty for an anonymous client, [`OPERATOR`] for a proof of the cluster secret.
@@ -197,21 +197,7 @@ fn source_message(credential: &[u8]) -> Vec<u8> {
 
 /// A token that proves to the nodes of a cluster that its sender has the cluster secret.
 pub(crate) fn operator_proof(secret: &Secret, cluster: Uuid, now_ms: u64) -> String {
-    let who = OPERATOR.to_owned();
-    let groups = Vec::new();
-    let scopes = Scopes::default();
-    Claims {
-        cluster,
-        who,
-        groups,
-        unmet_claims: Vec::new(),
-        credential: 0,
-        source: None,
-        revoked_ms: None,
-        issued_ms: now_ms,
-        scopes,
-    }
-    .sign(secret)
+    Claims { cluster, who: OPERATOR.to_owned(), issued_ms: now_ms, ..Claims::default() }.sign(secret)
 }
 
 /// A new token for a robot, and its hash in hexadecimal.

@@ -101,7 +101,7 @@ impl Case {
 }
 
 /// The contents of a registry, read from a file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Written {
     revision: u64,
     now_ms: u64,
@@ -119,16 +119,7 @@ impl Written {
     /// REPOSITORY TAG DIGEST` · `was REPOSITORY TAG DIGEST` · `signed DIGEST SIGNER` · `attested DIGEST SIGNER TYPE
     /// [AGE]` · `scanned DIGEST` · `finding DIGEST ID SEVERITY [FIX]`. `#` begins a comment.
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let mut written = Self {
-            revision: 1,
-            now_ms: 0,
-            rules: ImageRules::default(),
-            tags: BTreeMap::new(),
-            manifests: BTreeMap::new(),
-            pairs: BTreeSet::new(),
-            statements: Vec::new(),
-            scans: BTreeMap::new(),
-        };
+        let mut written = Self { revision: 1, ..Self::default() };
         for (number, line) in text.lines().enumerate() {
             let line = line.trim();
             if !line.is_empty() && !line.starts_with('#') {

@@ -29,10 +29,8 @@ pub(crate) struct FollowList {
     /// With `ask`: the current revision of that site; null if it does not answer.
     pub(crate) source_revision: Option<u64>,
     /// With `ask`: the id of its cluster.
-    #[serde(default)]
     pub(crate) source_cluster: Option<String>,
     /// With `ask` and the permission `audit`: why that site does not answer.
-    #[serde(default)]
     pub(crate) source_error: Option<String>,
     /// With the permission `audit`: the sites that follow this one.
     #[serde(default)]

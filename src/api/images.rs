@@ -64,7 +64,6 @@ pub(crate) struct TagOfImage {
     #[serde(default)]
     pub(crate) revision: u64,
     /// When it was last pushed or moved, in RFC 3339 format.
-    #[serde(default)]
     pub(crate) pushed: Option<String>,
     /// Orders the tags of a repository that have the same time. Only present if it differs from `revision`, as after an
     /// import or an undo.
@@ -95,10 +94,8 @@ pub(crate) struct ImageManifest {
     /// The blobs that it names, as far as the repository held them at the revision.
     pub(crate) blobs: Vec<SizedBlob>,
     /// Whether it came from an upstream, so that it may be evicted.
-    #[serde(default)]
     pub(crate) fetched: Option<bool>,
     /// When the repository got it, in RFC 3339 format.
-    #[serde(default)]
     pub(crate) pushed: Option<String>,
 }
 

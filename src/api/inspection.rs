@@ -84,7 +84,6 @@ pub(crate) struct DescribedTag {
     /// About how often its image was pulled in the last 30 days, by any name.
     pub(crate) pulls: u64,
     /// When its image was last pulled, in RFC 3339 format; null if no pull is recorded.
-    #[serde(default)]
     pub(crate) last_pulled: Option<String>,
 }
 

@@ -15,7 +15,7 @@ use crate::second_site::FollowStatus;
 use crate::values::timestamp::duration;
 
 /// The state of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ClusterStatus {
     /// The id of the cluster, which it got when it was created.
@@ -107,7 +107,7 @@ pub(crate) struct Leader {
 }
 
 /// The state of the cluster in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
@@ -116,6 +116,7 @@ pub(crate) enum Verdict {
     /// The cluster tolerates fewer failures than it should, a node refuses pushes, or two sites do not work together.
     Degraded,
     /// There is no majority or no leader, so nothing can be written.
+    #[default]
     NoQuorum,
 }
 
@@ -142,27 +143,16 @@ impl ClusterStatus {
         Self {
             survives_zone_loss: critical_zones.as_ref().map(Vec::is_empty),
             critical_zones: critical_zones.unwrap_or_default(),
-            recovers: false,
             problems,
-            tasks: Vec::new(),
             cluster_id,
             verdict,
             failures_tolerated,
             moving,
-            counts_confirmed: false,
             term,
             commit_index,
-            level: 0,
-            responded: String::new(),
-            log_term: 0,
-            log_index: 0,
-            last_change: String::new(),
-            upgrade: None,
             leader,
             nodes,
-            growing: Vec::new(),
-            follows: Vec::new(),
-            is_empty: false,
+            ..Self::default()
         }
     }
 

@@ -35,7 +35,6 @@ pub(super) struct Fetched {
     pub(super) warning: Option<String>,
     pub(super) unkept: Option<Unkept>,
     /// The digest of the manifest, if it is blocked and not here.
-    #[serde(default)]
     pub(super) blocked: Option<Digest>,
     /// Whether the upstream has a new version that this cluster refuses.
     #[serde(default)]
@@ -49,13 +48,7 @@ impl Fetched {
     /// A tag that could not be compared with the one of the upstream.
     fn stale(reason: &RemoteError) -> Self {
         let warning = Some(format!("{reason}; this tag may be out of date"));
-        Self {
-            warning,
-            unkept: None,
-            blocked: None,
-            is_refused: reason.is_conflict(),
-            is_of_node: reason.fault() == Fault::Node,
-        }
+        Self { warning, is_refused: reason.is_conflict(), is_of_node: reason.fault() == Fault::Node, ..Self::default() }
     }
 }
 

@@ -102,30 +102,21 @@ struct LoadedCertificate {
 impl LoadedCertificate {
     fn read(source: &CertificateSource, services: BTreeSet<String>) -> anyhow::Result<Self> {
         let loaded_at = now();
-        let files = match source {
-            CertificateSource::Files(files) => files,
+        let (certificate, issuer) = match source {
+            CertificateSource::Files(files) => (certified_key(files)?, String::new()),
             CertificateSource::Authority(secret, names) => {
                 let secret = secret.get();
                 let names: Vec<_> = names.iter().chain(&services).cloned().collect();
-                let certificate = Arc::new(secret.issue(&names)?);
-                let issuer = secret.authority.clone();
-                return Ok(Self {
-                    certificate,
-                    authorities: Vec::new(),
-                    client_verifier: None,
-                    issuer,
-                    services,
-                    loaded_at,
-                });
+                (secret.issue(&names)?, secret.authority.clone())
             }
         };
-        let certificate = Arc::new(certified_key(files)?);
-        let Some(file) = &files.client_ca else {
+        let certificate = Arc::new(certificate);
+        let CertificateSource::Files(TlsFiles { client_ca: Some(file), .. }) = source else {
             return Ok(Self {
                 certificate,
                 authorities: Vec::new(),
                 client_verifier: None,
-                issuer: String::new(),
+                issuer,
                 services,
                 loaded_at,
             });
@@ -138,14 +129,7 @@ impl LoadedCertificate {
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto_provider().into()).build();
         let client_verifier = client_verifier.with_context(|| file.display().to_string())?;
-        Ok(Self {
-            certificate,
-            authorities,
-            client_verifier: Some(client_verifier),
-            issuer: String::new(),
-            services,
-            loaded_at,
-        })
+        Ok(Self { certificate, authorities, client_verifier: Some(client_verifier), issuer, services, loaded_at })
     }
 
     fn has_same_certificates(&self, other: &Self) -> bool {

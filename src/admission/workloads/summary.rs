@@ -79,7 +79,6 @@ pub(crate) struct RunningImage {
     #[serde(default)]
     pub(crate) exceptions: BTreeSet<String>,
     /// Which attestation or grace expires soon, after which a new pod would be refused; null if none does.
-    #[serde(default)]
     pub(crate) expiring: Option<String>,
 }
 

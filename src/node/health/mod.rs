@@ -45,7 +45,6 @@ pub(crate) struct Health {
     pub(crate) problems: Vec<Problem>,
     pub(crate) tasks: Vec<TaskStatus>,
     /// The blobs of one node, counted for this request.
-    #[serde(default)]
     pub(crate) blobs: Option<Blobs>,
     /// Whether this stands in for a report that did not arrive in time.
     #[serde(skip)]

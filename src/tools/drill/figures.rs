@@ -29,8 +29,9 @@ impl OperationKind {
 }
 
 /// The phases of a drill. The first one is not measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
+    #[default]
     WarmUp,
     Before,
     During,
@@ -45,7 +46,7 @@ pub(crate) struct Begun {
 }
 
 /// All measurements. Times are measured from the start of the drill.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Figures {
     phase: Phase,
     tallies: [OperationTally; OperationKind::ALL.len()],
@@ -77,17 +78,6 @@ struct Calm {
 }
 
 impl Figures {
-    pub(crate) fn new() -> Self {
-        Self {
-            phase: Phase::WarmUp,
-            tallies: Default::default(),
-            push_gap: GapWatch::default(),
-            pull_gap: GapWatch::default(),
-            troubles: Vec::new(),
-            calm: Calm::default(),
-        }
-    }
-
     /// Starts the next phase. Measuring starts with [`Phase::Before`].
     pub(crate) fn enter(&mut self, phase: Phase, now: Duration) {
         if phase == Phase::Before {
@@ -278,7 +268,7 @@ mod tests {
 
     #[test]
     fn the_longest_gap_counts_from_the_opening_to_the_close() {
-        let mut figures = Figures::new();
+        let mut figures = Figures::default();
         pushed(&mut figures, &[50]);
         figures.enter(Phase::Before, at(100));
         pushed(&mut figures, &[400, 500, 600]);
@@ -305,7 +295,7 @@ mod tests {
 
     #[test]
     fn percentiles_are_those_of_the_phase() {
-        let mut figures = Figures::new();
+        let mut figures = Figures::default();
         for (phase, ms, count) in [(Phase::Before, 10, 98), (Phase::Before, 90, 2), (Phase::During, 2_000, 1)] {
             figures.enter(phase, at(0));
             for _ in 0..count {
@@ -327,7 +317,7 @@ mod tests {
 
     #[test]
     fn trouble_is_counted_by_its_outcome_and_ends_the_calm() {
-        let mut figures = Figures::new();
+        let mut figures = Figures::default();
         pushed(&mut figures, &[20]);
         let pull = figures.begin(at(20));
         figures.end(OperationKind::PullByTag, pull, Ok(()), at(30));

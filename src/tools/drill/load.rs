@@ -86,7 +86,7 @@ impl Rehearsal {
             registry: registry.counted_in(requests.clone()),
             began,
             requests,
-            figures: Mutex::new(Figures::new()),
+            figures: Mutex::default(),
             ledger: Mutex::default(),
             tag: Mutex::default(),
         }

@@ -66,10 +66,8 @@ pub(crate) struct Inspection {
     /// The platforms for which there is no complete scan, or a scan that could not be read. An image without a platform is called `this image`.
     pub(crate) unscanned: Vec<String>,
     /// Why there may be findings that no current scan lists; null if all scans were read.
-    #[serde(default)]
     pub(crate) findings_gap: Option<String>,
     /// Why there may be packages that no current report lists; null if all lists of packages were read.
-    #[serde(default)]
     pub(crate) packages_gap: Option<String>,
     /// Only if asked for: the findings of the current scans. The verified ones come first, and then the worst.
     pub(crate) findings: Vec<ListedFinding>,
@@ -135,7 +133,6 @@ pub(crate) struct Attachment {
     #[serde(default)]
     pub(crate) suppressed: u64,
     /// When the database of a scan was built, in RFC 3339 format. Null unless Flotilla's scanner has made it.
-    #[serde(default)]
     pub(crate) database: Option<String>,
     /// The manifest that Flotilla's scanner has scanned; null for other attachments.
     #[serde(default)]
