@@ -57,7 +57,7 @@ pub use serve::{Caller, ServeError};
 
 use self::checkups::Checkups;
 use self::forwarding::Forwarding;
-use self::liveness::{Liveness, ReleaseTimes};
+use self::liveness::Liveness;
 use self::moving::OwnMove;
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
@@ -284,7 +284,7 @@ impl Consensus {
             raft,
             registry,
             metadata,
-            latencies: Latencies { log_sync: log.sync_times(), ..Latencies::default() },
+            latencies: Latencies { log_sync: log.store.sync_times(), ..Latencies::default() },
             log,
             watches,
             liveness,
@@ -590,7 +590,7 @@ impl Consensus {
             leader: metrics.current_leader,
             snapshot_index: metrics.snapshot.map_or(0, |log_id| log_id.index),
             log_bytes: self.inner.log.size_bytes(),
-            log_syncs: self.inner.log.sync_count(),
+            log_syncs: self.inner.log.store.sync_count(),
             snapshots_built: counters.built.load(Ordering::Relaxed),
             snapshots_sent: counters.sent.load(Ordering::Relaxed),
             snapshots_installed: counters.installed.load(Ordering::Relaxed),
@@ -643,11 +643,6 @@ impl Consensus {
     /// it is ready.
     pub fn incompatible_peer(&self) -> Option<String> {
         self.inner.client.incompatible()
-    }
-
-    /// How long a node has run its release, and how long it has been silent.
-    pub(crate) fn release_times(&self, id: NodeId) -> ReleaseTimes {
-        self.inner.liveness.release_times(id)
     }
 
     /// The level of this node's state.

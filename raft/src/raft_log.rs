@@ -43,7 +43,7 @@ const DECODED_MIN_BYTES: usize = 256;
 /// The log, the vote and the committed log id of this node.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
-    store: Arc<dyn Log>,
+    pub(crate) store: Arc<dyn Log>,
     recent: Arc<Mutex<Recent>>,
     /// Set if another release has written entries.
     pub(crate) incompatible: Incompatibility,
@@ -174,21 +174,6 @@ impl RaftLog {
     /// The approximate size of the log's entries in bytes.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.store.size_bytes()
-    }
-
-    /// How long the syncs of the log take.
-    pub(crate) fn sync_times(&self) -> flotilla_storage::Latency {
-        self.store.sync_times()
-    }
-
-    /// How long a sync takes now.
-    pub(crate) fn current_sync_time(&self) -> Duration {
-        self.store.current_sync_time()
-    }
-
-    /// The number of syncs since the log was opened.
-    pub(crate) fn sync_count(&self) -> u64 {
-        self.store.sync_count()
     }
 
     /// How long the writer thread has been busy with its current write.

@@ -182,7 +182,8 @@ pub struct Rules {
     since_ms: u64,
     revision: u64,
     replicas: Vec<RepositoryRule<usize>>,
-    replace_lost_nodes: bool,
+    /// Whether a node that lost its disk replaces its old id automatically.
+    pub replace_lost_nodes: bool,
     retained: Vec<RepositoryRule<RetainedTerms>>,
     quotas: QuotaIndex,
 }
@@ -431,11 +432,6 @@ impl Rules {
     /// The lowest number of copies that any rule sets.
     pub fn fewest_replicas(&self) -> Option<usize> {
         self.replicas.iter().map(|rule| rule.value).min()
-    }
-
-    /// Whether a node that lost its disk replaces its old id automatically.
-    pub fn replaces_lost_nodes(&self) -> bool {
-        self.replace_lost_nodes
     }
 
     /// Which content the manifests of a repository may name although it is missing.

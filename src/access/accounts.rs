@@ -85,7 +85,7 @@ pub(super) struct Accounts {
     pub(super) former_teams: HashMap<[u8; 32], String>,
     /// The issuers, each with the revision of its document.
     issuers: Vec<(u64, Arc<Issuer>)>,
-    rules: Arc<AccessRules>,
+    pub(super) rules: Arc<AccessRules>,
     pub(super) claimed_groups: ClaimedGroups,
     /// `None` if their document is unreadable.
     revocations: Option<Arc<Revocations>>,
@@ -368,21 +368,6 @@ impl Accounts {
     pub(super) fn is_stranger(&self, identity: &Identity) -> bool {
         identity.groups.is_empty()
             && (identity.name.is_empty() || self.issuer_of(&identity.name).is_some_and(Issuer::is_open_to_all))
-    }
-
-    /// What an access rule says.
-    pub(super) fn sentence(&self, rule: usize) -> Option<String> {
-        self.rules.sentence(rule)
-    }
-
-    /// Whether an access rule stands for the owners of a team.
-    pub(super) fn is_for_owners(&self, rule: usize) -> bool {
-        self.rules.is_for_owners(rule)
-    }
-
-    /// The team whose document has an access rule.
-    pub(super) fn team_of(&self, rule: usize) -> Option<&str> {
-        self.rules.team_of(rule)
     }
 }
 

@@ -123,13 +123,13 @@ impl Client {
     /// Where the access rule is that gave it a permission, and what it says; `None` for any other reason.
     pub(crate) fn rule(&self, reason: Reason) -> Option<String> {
         let Reason::Rule(number) = reason else { return None };
-        self.accounts.as_ref()?.sentence(number)
+        self.accounts.as_ref()?.rules.sentence(number)
     }
 
     /// Whether the reason is the rule that lets the owners of a team manage its paths.
     pub(crate) fn is_ownership(&self, reason: Reason) -> bool {
         let Reason::Rule(number) = reason else { return false };
-        self.accounts.as_ref().is_some_and(|accounts| accounts.is_for_owners(number))
+        self.accounts.as_ref().is_some_and(|accounts| accounts.rules.is_for_owners(number))
     }
 
     /// Whether it may do this now, by the access rules.

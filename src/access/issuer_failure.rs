@@ -21,7 +21,8 @@ pub(crate) struct IssuerFailure {
     cause: Option<String>,
     /// Only for operators, because it names addresses.
     details: String,
-    remedy: &'static str,
+    /// What operators can do.
+    pub(super) remedy: &'static str,
 }
 
 impl IssuerFailure {
@@ -72,11 +73,6 @@ impl IssuerFailure {
     /// What is wrong, for operators.
     pub(super) fn reason(&self) -> String {
         format!("{}: {}", self.summary(), self.details)
-    }
-
-    /// What operators can do.
-    pub(super) fn remedy(&self) -> &'static str {
-        self.remedy
     }
 
     fn summary(&self) -> String {

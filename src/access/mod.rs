@@ -511,13 +511,11 @@ impl Access {
             None => self.role(&client.identity, needed, repository).await?,
             reason => reason,
         };
-        let rule = match reason {
-            Some(Reason::Rule(number)) => accounts.sentence(number),
-            _ => None,
-        };
-        let team = match reason {
-            Some(Reason::Rule(number)) => accounts.team_of(number).map(str::to_owned),
-            _ => None,
+        let (rule, team) = match reason {
+            Some(Reason::Rule(number)) => {
+                (accounts.rules.sentence(number), accounts.rules.team_of(number).map(str::to_owned))
+            }
+            _ => (None, None),
         };
         let issuer_groups = match accounts.issuer_of(name) {
             Some(issuer) if reason.is_none() && name != &**asking.name() => {

@@ -48,7 +48,7 @@ impl LoginRefusals {
 
     /// Counts a login that was refused because this node cannot get the keys of an issuer.
     pub(super) fn note_issuer(&self, subject: &str, failure: &IssuerFailure) {
-        self.note(subject, failure.reason(), failure.remedy().to_owned());
+        self.note(subject, failure.reason(), failure.remedy.to_owned());
     }
 
     /// Counts a token that was refused as a password, if an operator can help. `issuer` is the URL in a document, or `kubernetes`.

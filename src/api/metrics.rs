@@ -123,7 +123,7 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     gauge("repositories_shared_bytes", "Size of what more than one repository holds, counted once", size.shared_bytes);
     let blocks = node.documents.blocks(node.consensus.registry()).map_or(0, |blocks| blocks.all.len());
     gauge("blocks", "Active blocks of images", blocks as u64);
-    gauge("watchers", "Clients that watch for changes on this node", node.watches.watchers() as u64);
+    gauge("watchers", "Clients that watch for changes on this node", node.watches.subscribers.watchers() as u64);
     let help = "When the next robot's token expires, in seconds since the Unix epoch; 0 if none does";
     gauge("access_next_expiry_timestamp_seconds", help, node.guard.access().next_expiry());
     if let Some(certificate) = &node.certificates.clients {

@@ -75,12 +75,12 @@ pub(super) async fn watch(node: web::Data<Node>, request: HttpRequest) -> Result
     }
     // Before the pattern is compiled, so that refusals are cheap.
     let pool_client = PoolClient::current().ok_or_else(HttpError::internal)?;
-    let share = node.guard.pools().watchers.take(&pool_client.holder).ok_or_else(too_many)?;
+    let share = node.guard.pools.watchers.take(&pool_client.holder).ok_or_else(too_many)?;
     let wanted = RepositoryFilter::parse(pattern)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("repository: {error}")))?;
     let wait = query(&request, "wait").map(|text| seconds(&text)).transpose()?;
     // Subscribe before reading the state. Then every change is in the state or arrives through the subscription.
-    let subscription = node.watches.subscribe(wanted);
+    let subscription = node.watches.subscribers.subscribe(wanted);
     let since = header(&request, LAST_EVENT_ID).map(Into::into).or_else(|| query(&request, "since"));
     let place = match since {
         Some(text) => {
@@ -217,7 +217,7 @@ impl Watcher {
 
     /// Passes events from the state to `publish`. Returns how many.
     async fn read_state(&mut self, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
-        if self.node.watches.stop().is_cancelled() {
+        if self.node.watches.stop.is_cancelled() {
             return Err(Next::End);
         }
         let view = self.view.clone();
@@ -246,12 +246,12 @@ impl Watcher {
 
     /// Passes events from the subscription to `publish`. Returns how many.
     async fn hear(&mut self, deadline: Instant, publish: &mut impl FnMut(&MessageContent)) -> Result<usize, Next> {
-        let passed = self.node.watches.place();
+        let passed = self.node.watches.subscribers.place();
         let mut events = Vec::new();
         tokio::select! {
             biased;
             _ = self.subscription.events.recv_many(&mut events, BATCH_MAX) => {}
-            () = self.node.watches.stop().cancelled() => return Err(Next::End),
+            () = self.node.watches.stop.cancelled() => return Err(Next::End),
             () = self.share.lost.cancelled() => return Err(Next::Crowded),
             () = sleep_until(deadline) => {
                 // The channel was empty, so there were no matching events up to `passed`.
@@ -264,7 +264,7 @@ impl Watcher {
         }
         if events.is_empty() {
             // This watcher did not keep up, so read the rest from the state.
-            self.subscription = self.node.watches.subscribe(self.subscription.wanted.clone());
+            self.subscription = self.node.watches.subscribers.subscribe(self.subscription.wanted.clone());
             self.is_behind = true;
         }
         let mut told = 0;

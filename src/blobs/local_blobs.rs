@@ -79,11 +79,6 @@ impl ScannedBlobs {
     pub(crate) fn add(&mut self, digest: &Digest) {
         self.0.insert(digest.hashed());
     }
-
-    /// Whether the blob with this [`Digest::hashed`] was found.
-    fn contains(&self, hashed: u64) -> bool {
-        self.0.contains(&hashed)
-    }
 }
 
 impl LocalBlobsState {
@@ -230,12 +225,12 @@ impl LocalBlobs {
     /// Records a full comparison, and forgets the blobs that it did not find.
     pub(crate) fn compared(&self, seen: &ScannedBlobs, by: Compared) {
         let mut state = self.state.lock();
-        state.held.retain(|key, _| seen.contains(*key));
-        state.missing.retain(|key, _| seen.contains(*key));
-        state.nowhere.retain(|key| seen.contains(*key));
-        state.surplus.retain(|key| seen.contains(*key));
-        state.listed_missing.retain(|digest, _| seen.contains(digest.hashed()));
-        state.listed_surplus.retain(|digest| seen.contains(digest.hashed()));
+        state.held.retain(|key, _| seen.0.contains(key));
+        state.missing.retain(|key, _| seen.0.contains(key));
+        state.nowhere.retain(|key| seen.0.contains(key));
+        state.surplus.retain(|key| seen.0.contains(key));
+        state.listed_missing.retain(|digest, _| seen.0.contains(&digest.hashed()));
+        state.listed_surplus.retain(|digest| seen.0.contains(&digest.hashed()));
         state.held_bytes = state.held.values().sum();
         state.missing_bytes = state.missing.values().sum();
         if state.compared != by {

@@ -229,10 +229,6 @@ impl Blobs {
         &self.inner.local_blobs
     }
 
-    fn passing(&self) -> &PassingCopies {
-        &self.inner.passing
-    }
-
     /// The digests whose number of copies differs from the configuration.
     pub(crate) fn replicas(&self) -> &RwLock<Replicas> {
         &self.inner.replicas

@@ -168,7 +168,7 @@ impl Recover {
             ensure!(status.responded == own, "{url} is the URL of another node: use that of {name}");
         }
         // If this is refused, the node must not do what an earlier command asked for.
-        StartRequest::cancel(self.start.data_dir())?;
+        StartRequest::cancel(&self.start.data_dir)?;
         ensure!(status.verdict == Verdict::NoQuorum, "the cluster has a quorum: there is nothing to recover");
         let known = |status: &ClusterStatus| format!("revision {} ({})", status.log_index, status.last_change);
         say(format_args!("This node has data up to {}.", known(&status)));

@@ -15,7 +15,7 @@ pub(super) struct AtNextStart {
     /// The data directory of the node
     #[arg(long, value_name = "DIR", env = "FLOTILLA_DATA_DIR", default_value = "data")]
     #[arg(value_parser = crate::values::path::option())]
-    data_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
 
     /// Go ahead. Without this flag, the command only says what would happen
     #[arg(short, long)]
@@ -23,10 +23,6 @@ pub(super) struct AtNextStart {
 }
 
 impl AtNextStart {
-    pub(super) fn data_dir(&self) -> &Path {
-        &self.data_dir
-    }
-
     /// The id of the node; `None` if its file is damaged.
     pub(super) fn node_id(&self) -> anyhow::Result<Option<String>> {
         let dir = &self.data_dir;

@@ -191,7 +191,7 @@ impl Rebuild {
         let status = self.node.get::<ClusterStatus>("/api/v1/cluster").await;
         match status.is_ok_and(|(status, _)| status.nodes.iter().any(|node| node.id == own)) {
             true => {
-                StartRequest::cancel(self.start.data_dir())?;
+                StartRequest::cancel(&self.start.data_dir)?;
                 Err(error.context("the node cannot leave the cluster, so nothing was changed"))
             }
             false => Err(error.context("the node may have left the cluster: restart it, so that it joins again")),

@@ -110,8 +110,8 @@ pub(crate) struct Hook {
     pub(crate) includes_cache: bool,
     pub(crate) registry: Option<String>,
     includes_signatures: bool,
-    /// `None` if the document does not say.
-    includes_copies: Option<bool>,
+    /// Whether it wants the changes that this site copies from another one.
+    pub(crate) includes_copies: bool,
     /// Empty for all, as `tags` is.
     repositories: Vec<GlobMatcher>,
     tags: Vec<GlobMatcher>,
@@ -148,11 +148,6 @@ impl Hook {
         let wants_tags = self.events.contains(&EventType::TagPut) || self.events.contains(&EventType::TagDelete);
         let has_patterns = !self.repositories.is_empty() || !self.tags.is_empty();
         wants_tags && has_patterns
-    }
-
-    /// Whether it wants the changes that this site copies from another one.
-    pub(crate) fn includes_copies(&self) -> bool {
-        self.includes_copies.unwrap_or(true)
     }
 
     /// The patterns for repositories, each after its place.
@@ -197,7 +192,7 @@ impl WrittenHook {
             format: self.format,
             includes_cache: self.cache,
             includes_signatures: self.signatures,
-            includes_copies: self.copies,
+            includes_copies: self.copies.unwrap_or(true),
             registry: self.registry,
         })
     }

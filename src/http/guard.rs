@@ -115,7 +115,7 @@ pub(crate) async fn check_again(request: &HttpRequest) -> Result<(), HttpError> 
 
 /// The state that the client port needs to check and record each request.
 pub(crate) struct Guard {
-    consensus: Consensus,
+    pub(crate) consensus: Consensus,
     readiness: Readiness,
     access: Access,
     audit: Option<AuditLog>,
@@ -124,7 +124,8 @@ pub(crate) struct Guard {
     origins: Origins,
     mirror: Mirror,
     metrics: RequestMetrics,
-    pools: Pools,
+    /// The limited resources that all clients share.
+    pub(crate) pools: Pools,
 }
 
 impl Guard {
@@ -151,18 +152,9 @@ impl Guard {
         }
     }
 
-    pub(crate) fn consensus(&self) -> &Consensus {
-        &self.consensus
-    }
-
     /// The service that identifies clients.
     pub(crate) fn access(&self) -> &Access {
         &self.access
-    }
-
-    /// The limited resources that all clients share.
-    pub(crate) fn pools(&self) -> &Pools {
-        &self.pools
     }
 
     /// Checks a request before its handler runs. The handler finds the [`Route`], the [`Client`] and the [`Connection`]

@@ -275,7 +275,7 @@ fn start_tasks(node: &web::Data<Node>) {
         blocking(move || reserve::hold(&config.data_dir).map(drop)).await?
     });
     health::watch(node);
-    node.guard.pools().connections.start(tasks);
+    node.guard.pools.connections.start(tasks);
     node.admission.start(tasks);
     recovery::withdraw_once_healthy(tasks, consensus.clone(), config.data_dir.clone());
     node.secret.follow(tasks, consensus.clone());

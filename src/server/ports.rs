@@ -172,7 +172,7 @@ fn serve_clients(listener: TcpListener, node: Data<Node>) -> anyhow::Result<Serv
             config
         })
     });
-    let connections = node.guard.pools().connections.clone();
+    let connections = node.guard.pools.connections.clone();
 
     let app = move || {
         App::new()
@@ -231,7 +231,7 @@ fn serve_webhooks(
     certificate: &Arc<PortCertificate>,
 ) -> anyhow::Result<ServerHandle> {
     // Anyone can connect to this port, so its connections must not use up the open files that the other ports need.
-    let connections_max = node.guard.pools().connections.limit() / 4;
+    let connections_max = node.guard.pools.connections.limit() / 4;
     let validate = |node: Data<Node>, request, body| webhooks::validate(node.admission.clone(), request, body);
     let confirm = |node: Data<Node>, request, body| webhooks::confirm(node.admission.clone(), request, body);
     let mutate = |node: Data<Node>, request, body| webhooks::mutate(node.admission.clone(), request, body);

@@ -111,7 +111,7 @@ impl Consensus {
 
     /// The median time of the last syncs of this node's disk.
     pub fn sync_time(&self) -> Duration {
-        self.inner.log.current_sync_time()
+        self.inner.log.store.current_sync_time()
     }
 
     /// Records whether transfers with a member are much slower than with another one. All members learn of it.

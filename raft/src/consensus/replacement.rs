@@ -40,7 +40,7 @@ pub fn replaced_by<'a>(
 impl Consensus {
     /// Removes old ids that new nodes replace, if that is allowed. Called on the leader.
     pub(crate) async fn replace_lost(&self, pending: &mut PendingReplacements) {
-        if !self.inner.options.replace_lost_nodes && !self.rules().replaces_lost_nodes() {
+        if !self.inner.options.replace_lost_nodes && !self.rules().replace_lost_nodes {
             pending.clear();
             return;
         }

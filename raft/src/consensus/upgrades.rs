@@ -72,7 +72,7 @@ fn may_raise_to_floor(members: &[LevelSupport]) -> bool {
 impl Consensus {
     fn level_support(&self) -> Vec<LevelSupport> {
         let support = |member: &Member| {
-            let ReleaseTimes { run_for, silent_for } = self.release_times(member.id);
+            let ReleaseTimes { run_for, silent_for } = self.inner.liveness.release_times(member.id);
             let highest = self.pong_of(member.id).map(|pong| pong.levels.highest);
             LevelSupport { name: member.record.name.clone(), is_voter: member.voter, highest, run_for, silent_for }
         };

@@ -53,11 +53,6 @@ impl Requests {
         }
         Ok(Self { applied, floor })
     }
-
-    /// The lowest base index for which requests are remembered.
-    pub(super) fn floor(&self) -> u64 {
-        self.floor
-    }
 }
 
 /// The answer to a request that was already applied, or a refusal if the request is too old to tell.

@@ -305,7 +305,7 @@ pub(super) fn count_children(
 /// or the promise is so old that later collections may have been forgotten.
 pub(super) fn promise_expired(state: &State<'_>, digest: &Digest, body: &Body) -> Result<bool, StorageError> {
     let Body::File { promised, .. } = body else { return Ok(false) };
-    if *promised < state.requests().floor() {
+    if *promised < state.requests().floor {
         return Ok(true);
     }
     let collected_at: Option<u64> = state.get(&keys::collected(digest))?;

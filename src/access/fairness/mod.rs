@@ -42,7 +42,7 @@ impl Pools {
 
     /// One problem for each client that has lately filled a pool.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let pools = [self.connections.shortage(), self.lists.shortage(), self.watchers.shortage()];
+        let pools = [self.connections.shortage(), self.lists.shortage(), &self.watchers.shortage];
         pools.map(Shortage::problems).into_iter().flatten()
     }
 }

@@ -19,7 +19,7 @@ const WATCHERS_MAX: usize = 10_000;
 pub(crate) struct Watchers {
     limit: usize,
     places: Arc<Mutex<WatcherTable>>,
-    shortage: Shortage,
+    pub(super) shortage: Shortage,
 }
 
 #[derive(Default)]
@@ -41,10 +41,6 @@ impl Watchers {
     pub(super) fn within(connections: usize) -> Self {
         let limit = WATCHERS_MAX.min(connections - connections / 8);
         Self { limit, places: Arc::default(), shortage: Shortage::of(Pool::Watchers) }
-    }
-
-    pub(super) fn shortage(&self) -> &Shortage {
-        &self.shortage
     }
 
     /// Takes a free place, or else one of a client that has more. `None` if there is no such client.

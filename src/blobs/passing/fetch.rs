@@ -68,7 +68,7 @@ impl Fetch {
             if !self.append(piece) {
                 break;
             }
-            if self.blobs.passing().unwritten_bytes.load(Ordering::Relaxed) > UNWRITTEN_MAX {
+            if self.blobs.inner.passing.unwritten_bytes.load(Ordering::Relaxed) > UNWRITTEN_MAX {
                 return self.part.finish(PartEnd::Abandoned);
             }
             next = response.next(&self.digest).await;
@@ -85,7 +85,7 @@ impl Fetch {
             piece.truncate(usize::try_from(missing).unwrap_or(usize::MAX));
             needs_more = missing > piece.len() as u64;
             if !piece.is_empty() {
-                self.blobs.passing().unwritten_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
+                self.blobs.inner.passing.unwritten_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
                 progress.bytes.append(piece);
             }
         });
@@ -114,7 +114,11 @@ impl Fetch {
             writer = written.await??;
             // Readers have nothing new to read, so they are not woken.
             self.part.progress.send_if_modified(|progress| {
-                self.blobs.passing().unwritten_bytes.fetch_sub(progress.bytes.mark_written(count), Ordering::Relaxed);
+                self.blobs
+                    .inner
+                    .passing
+                    .unwritten_bytes
+                    .fetch_sub(progress.bytes.mark_written(count), Ordering::Relaxed);
                 false
             });
         }
@@ -132,7 +136,7 @@ impl Fetch {
     fn abandon_unwritten(&self) {
         self.part.progress.send_modify(|progress| {
             let discarded = progress.bytes.discard_unwritten();
-            self.blobs.passing().unwritten_bytes.fetch_sub(discarded, Ordering::Relaxed);
+            self.blobs.inner.passing.unwritten_bytes.fetch_sub(discarded, Ordering::Relaxed);
             if progress.length > progress.bytes.len() {
                 progress.length = progress.bytes.len();
                 progress.end = Some(PartEnd::Abandoned);

@@ -82,7 +82,7 @@ impl Blobs {
     /// The part with the first byte of `range`, in a blob of `size` bytes. Starts to fetch it if necessary. `None` if
     /// this node cannot take another part now.
     fn passing_part(&self, digest: Digest, size: u64, range: &Range<u64>) -> Option<Arc<PassingPart>> {
-        let passing = self.passing();
+        let passing = &self.inner.passing;
         let mut all = passing.parts.lock();
         let parts = all.entry(digest).or_default();
         let mut earliest = range.start - range.start % UNIT;
@@ -123,13 +123,13 @@ impl Blobs {
 
     /// Deletes the passing copy of a blob, if there is one. Does blocking I/O.
     pub(crate) fn delete_passing_copy(&self, digest: &Digest) {
-        let parts = self.passing().parts.lock().remove(digest);
+        let parts = self.inner.passing.parts.lock().remove(digest);
         parts.iter().flat_map(BTreeMap::values).for_each(|part| part.delete(self.disk()));
     }
 
     /// Deletes the passing copies of blobs that no longer exist. Does blocking I/O.
     pub(crate) fn delete_unknown_passing_copies(&self) -> Result<(), StorageError> {
-        let digests: Vec<Digest> = self.passing().parts.lock().keys().copied().collect();
+        let digests: Vec<Digest> = self.inner.passing.parts.lock().keys().copied().collect();
         for digest in digests {
             if self.consensus().registry().file_blob(&digest)?.is_none() {
                 self.delete_passing_copy(&digest);
@@ -142,7 +142,7 @@ impl Blobs {
     pub(crate) fn trim_passing_copies(&self) -> Result<(), StorageError> {
         self.disk().passing().forget_vanished();
         let mut outdated = Vec::new();
-        self.passing().parts.lock().retain(|_, parts| {
+        self.inner.passing.parts.lock().retain(|_, parts| {
             outdated.extend(parts.extract_if(.., |_, part| part.is_void() || part.created.elapsed() > KEPT_FOR));
             !parts.is_empty()
         });

@@ -160,7 +160,7 @@ impl PassingReader {
 impl Drop for PartReader {
     fn drop(&mut self) {
         if self.part.readers.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.blobs.passing().bytes_in_use.fetch_sub(self.part.planned, Ordering::Relaxed);
+            self.blobs.inner.passing.bytes_in_use.fetch_sub(self.part.planned, Ordering::Relaxed);
         }
     }
 }
@@ -168,7 +168,7 @@ impl Drop for PartReader {
 impl PartReader {
     fn new(blobs: Blobs, part: Arc<PassingPart>) -> Self {
         if part.readers.fetch_add(1, Ordering::Relaxed) == 0 {
-            blobs.passing().bytes_in_use.fetch_add(part.planned, Ordering::Relaxed);
+            blobs.inner.passing.bytes_in_use.fetch_add(part.planned, Ordering::Relaxed);
         }
         let changes = part.progress.subscribe();
         Self { blobs, part, changes, opened: None, has_read_ahead: false }

@@ -56,7 +56,7 @@ impl HookEvent {
         };
         let is_announced = match self.provenance {
             Provenance::Own => true,
-            Provenance::Copied(_) | Provenance::Compared => hook.includes_copies(),
+            Provenance::Copied(_) | Provenance::Compared => hook.includes_copies,
             Provenance::FirstComparison => false,
         };
         is_covered && is_announced && hook.events.contains(&self.kind)

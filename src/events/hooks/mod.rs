@@ -48,7 +48,8 @@ pub(crate) struct Hooks {
     consensus: Consensus,
     documents: InForce,
     config: Arc<Config>,
-    supervisor: Supervisor,
+    /// The supervisor, which knows which hooks cannot run.
+    pub(crate) supervisor: Supervisor,
     /// Has one permit, so that all hooks together use one thread to read the state, however many hooks there are.
     reading: Arc<Semaphore>,
 }
@@ -91,11 +92,6 @@ impl Hooks {
             let hooks = this.documents.hooks(this.consensus.registry())?;
             Ok(hooks.into_iter().map(|(name, hook)| Delivery::new(this.clone(), name, hook)).collect())
         });
-    }
-
-    /// The supervisor, which knows which hooks cannot run.
-    pub(crate) fn supervisor(&self) -> &Supervisor {
-        &self.supervisor
     }
 
     /// The status of each hook, by name. Does blocking I/O.

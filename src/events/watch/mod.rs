@@ -11,7 +11,7 @@ use flotilla_storage::StorageError;
 use tokio_util::sync::CancellationToken;
 
 use crate::process::blocking::blocking;
-use subscribers::{RepositoryFilter, Subscribers, Subscription};
+use subscribers::Subscribers;
 
 /// The maximum number of changes in a batch.
 pub(crate) const BATCH_MAX: usize = 500;
@@ -25,8 +25,9 @@ const ERROR_PAUSE: Duration = Duration::from_secs(1);
 /// The source of changes for watchers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Watches {
-    subscribers: Subscribers,
-    stop: CancellationToken,
+    pub(crate) subscribers: Subscribers,
+    /// The token that is cancelled when the node stops.
+    pub(crate) stop: CancellationToken,
 }
 
 impl Watches {
@@ -35,26 +36,6 @@ impl Watches {
         let watches = Self { subscribers: Subscribers::default(), stop };
         tasks.spawn("watchers", |task| watches.clone().follow(consensus, task));
         watches
-    }
-
-    /// Adds a watcher, which receives all matching changes from now on.
-    pub(crate) fn subscribe(&self, wanted: RepositoryFilter) -> Subscription {
-        self.subscribers.subscribe(wanted)
-    }
-
-    /// The place up to which all changes have been sent to the watchers.
-    pub(crate) fn place(&self) -> Place {
-        self.subscribers.place()
-    }
-
-    /// The token that is cancelled when the node stops.
-    pub(crate) fn stop(&self) -> &CancellationToken {
-        &self.stop
-    }
-
-    /// The current number of watchers.
-    pub(crate) fn watchers(&self) -> usize {
-        self.subscribers.watchers()
     }
 
     /// Publishes changes as this node applies them. Never returns.

@@ -40,7 +40,7 @@ pub(super) fn of_node(node: &Node) -> Vec<Problem> {
         .extend(node.certificates.clients.as_ref().and_then(|certificate| certificate_name(&node.config, certificate)));
     found.extend(expiring_certificates(node));
     found.extend(node.guard.access().refusals().problems());
-    found.extend(node.guard.pools().problems().chain(node.uploads.shortage().problems()));
+    found.extend(node.guard.pools.problems().chain(node.uploads.shortage().problems()));
     found.extend(node.audit.iter().flat_map(|audit| audit.shortage().problems()));
     let remedy = "Correct it, check with `flotilla check-config`, and restart the node";
     found.extend(

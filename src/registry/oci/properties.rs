@@ -45,8 +45,8 @@ pub fn range(text: &str, size: u64) {
 /// `Content-Range` of a chunk.
 pub fn content_range(text: &str) {
     if let Some(range) = ChunkRange::parse(text) {
-        let first = range.first();
-        let length = range.length();
+        let first = range.first;
+        let length = range.length;
         assert!(length >= 1 && first.checked_add(length - 1).is_some());
     }
 }

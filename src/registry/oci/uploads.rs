@@ -65,8 +65,8 @@ pub(crate) async fn start(
         guard.append(payload.into_inner(), None).await?;
         guard.finish(digest).await
     };
-    let finished = uploaded.await.map_err(|error| http_error(error, None))?;
-    Ok(created(&repository, &digest, finished.revision))
+    let revision = uploaded.await.map_err(|error| http_error(error, None))?;
+    Ok(created(&repository, &digest, revision))
 }
 
 /// `PATCH`, `PUT`, `GET`, `HEAD` and `DELETE` of `/v2/<name>/blobs/uploads/<id>`, for a session on any node.
@@ -169,13 +169,13 @@ async fn put(request: &HttpRequest, session: &Arc<Session>, payload: web::Payloa
     let digest = closing_digest(request)?;
     let finished = async { append_body(request, session, Some(digest), payload).await?.finish(digest).await };
     match finished.await {
-        Ok(finished) => Ok(created(session.repository(), &digest, finished.revision)),
+        Ok(revision) => Ok(created(&session.repository, &digest, revision)),
         // Usually a retry by a client that did not wait for its response. The first request is still in progress, or
         // has just ended the session.
         Err(UploadError::Busy) => {
             Err(HttpError::unavailable("another request for this upload is in progress; try again"))
         }
-        Err(UploadError::Unknown) => finish_retry(session.uploads(), request, session.repository(), unknown()).await,
+        Err(UploadError::Unknown) => finish_retry(&session.uploads, request, &session.repository, unknown()).await,
         Err(error) => Err(http_error(error, Some(session))),
     }
 }
@@ -210,11 +210,11 @@ fn chunk_length(request: &HttpRequest, offset: u64) -> Result<Option<u64>, Uploa
         return Ok(None);
     }
     let range = header(request, CONTENT_RANGE).and_then(ChunkRange::parse);
-    let range = range.filter(|range| range.first() == offset).ok_or(UploadError::OutOfOrder { offset })?;
+    let range = range.filter(|range| range.first == offset).ok_or(UploadError::OutOfOrder { offset })?;
     match content_length(request) {
         // Checked before the body is read.
-        Some(length) if length != range.length() => Err(UploadError::WrongLength),
-        _ => Ok(Some(range.length())),
+        Some(length) if length != range.length => Err(UploadError::WrongLength),
+        _ => Ok(Some(range.length)),
     }
 }
 
@@ -265,11 +265,11 @@ fn progress(status: StatusCode, session: &Session) -> HttpResponse {
 
 fn session_headers(session: &Session) -> [(HeaderName, HeaderValue); 3] {
     // The location is always a path, so that no proxy, port or scheme in it can be wrong.
-    let location = format!("/v2/{}/blobs/uploads/{}", session.repository(), session.id());
+    let location = format!("/v2/{}/blobs/uploads/{}", session.repository, session.id);
     [
         (LOCATION, checked(location)),
         (RANGE, checked(received_range(session.offset()))),
-        (DOCKER_UPLOAD_UUID, checked(session.id())),
+        (DOCKER_UPLOAD_UUID, checked(session.id)),
     ]
 }
 

@@ -10,25 +10,19 @@ use crate::blobs::{BlobError, Blobs, Redundancy, ReplicaSource, Replication};
 use crate::peers::client::Seal;
 use crate::process::request_id;
 
-/// A finished upload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Finished {
-    /// The revision of the link.
-    pub(crate) revision: u64,
-}
-
 impl SessionGuard {
     /// Ends the session. Its bytes become the blob `digest` of its repository. After an error, the session is as it was
     /// before this request. But once the bytes are durable here, only a retry of this request can end the session.
-    pub(crate) async fn finish(self, digest: Digest) -> Result<Finished, UploadError> {
+    /// Returns the revision of the link.
+    pub(crate) async fn finish(self, digest: Digest) -> Result<u64, UploadError> {
         // All bytes have arrived, so a separate task finishes even if the client disconnects. Its retry finds the blob.
         let task =
             tokio::spawn(request_id::keep(actor::on_behalf_of(actor::current(), self.finish_and_clean_up(digest))));
         task.await.unwrap_or(Err(UploadError::OutcomeUnknown))
     }
 
-    async fn finish_and_clean_up(mut self, digest: Digest) -> Result<Finished, UploadError> {
-        let result = self.store_and_link(digest).await.inspect_err(|error| self.session.uploads().note_failure(error));
+    async fn finish_and_clean_up(mut self, digest: Digest) -> Result<u64, UploadError> {
+        let result = self.store_and_link(digest).await.inspect_err(|error| self.session.uploads.note_failure(error));
         match &result {
             // A refusal ends the session too, because refused bytes would otherwise fill the disk.
             Ok(_) | Err(UploadError::Refused(_)) => {
@@ -43,9 +37,9 @@ impl SessionGuard {
     }
 
     /// Verifies the digest, makes the bytes durable on enough nodes, and links the blob to its repository.
-    async fn store_and_link(&mut self, digest: Digest) -> Result<Finished, UploadError> {
-        let blobs = self.session.uploads().blobs().clone();
-        let wanted = blobs.redundancy(self.session.repository());
+    async fn store_and_link(&mut self, digest: Digest) -> Result<u64, UploadError> {
+        let blobs = self.session.uploads.blobs().clone();
+        let wanted = blobs.redundancy(&self.session.repository);
         let replication = match &mut *self.content {
             SessionContent::Gone => return Err(UploadError::Unknown),
             SessionContent::Memory(buffer) => {
@@ -54,7 +48,7 @@ impl SessionGuard {
                 }
                 let body = Body::Inline(Bytes::copy_from_slice(buffer.bytes()));
                 let size = buffer.bytes().len() as u64;
-                blobs.make_room(self.session.repository(), &digest, size).await?;
+                blobs.make_room(&self.session.repository, &digest, size).await?;
                 return finished(self.link(digest, size, body).await?);
             }
             SessionContent::Sealed { digest: sealed, .. } if *sealed != digest => {
@@ -63,7 +57,7 @@ impl SessionGuard {
             SessionContent::Sealed { size, .. } => Replication::new(&blobs, digest, *size, ReplicaSource::File, wanted),
             SessionContent::File(file) => {
                 let consensus = blobs.consensus();
-                let repository = self.session.repository();
+                let repository = &self.session.repository;
                 let size = file.writer.len();
                 blobs.make_room(repository, &digest, size).await?;
 
@@ -125,12 +119,12 @@ impl SessionGuard {
     async fn link(&self, digest: Digest, size: u64, body: Body) -> Result<Answer, UploadError> {
         self.session.check_open()?;
         // The session's id is the request id, so a second digest would get the answer to the first one.
-        if *self.session.proposed().get_or_init(|| digest) != digest {
+        if *self.session.proposed.get_or_init(|| digest) != digest {
             return Err(UploadError::DigestMismatch { digest });
         }
-        let repository = self.session.repository().clone();
+        let repository = self.session.repository.clone();
         let command = Command::LinkBlob { repository, digest, size, body };
-        match self.session.uploads().blobs().consensus().propose(self.session.id(), command).await {
+        match self.session.uploads.blobs().consensus().propose(self.session.id, command).await {
             Ok(answer) => Ok(answer),
             Err(ProposeError::NoQuorum) => Err(UploadError::NoQuorum),
             Err(ProposeError::OutcomeUnknown) => Err(UploadError::OutcomeUnknown),
@@ -147,9 +141,9 @@ impl From<BlobError> for UploadError {
     }
 }
 
-fn finished(answer: Answer) -> Result<Finished, UploadError> {
+fn finished(answer: Answer) -> Result<u64, UploadError> {
     match answer.result {
-        Ok(_) => Ok(Finished { revision: answer.revision }),
+        Ok(_) => Ok(answer.revision),
         Err(refusal @ (Refusal::QuotaExceeded { .. } | Refusal::RepositoryDeleting)) => {
             Err(UploadError::Refused(refusal))
         }

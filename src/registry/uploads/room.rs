@@ -21,7 +21,7 @@ impl SessionGuard {
     /// `Refused` if they exceed a quota. A refusal ends the session.
     pub(crate) async fn check_room(&self, length: u64, digest: Option<Digest>) -> Result<(), UploadError> {
         let size = self.offset().saturating_add(length);
-        let uploads = self.session.uploads();
+        let uploads = &self.session.uploads;
         let limit = uploads.blobs().config().max_blob_size.as_u64();
         if size > limit {
             return Err(UploadError::TooLarge { limit });
@@ -34,12 +34,12 @@ impl SessionGuard {
     }
 
     async fn check_quota(&self, size: u64, digest: Option<Digest>) -> Result<(), UploadError> {
-        let blobs = self.session.uploads().blobs();
-        let repository = self.session.repository();
+        let blobs = self.session.uploads.blobs();
+        let repository = &self.session.repository;
         let registry = blobs.consensus().registry();
         let rules = blobs.consensus().rules();
         // If the digest is not known yet, use a placeholder that no repository holds.
-        let named = digest.unwrap_or_else(|| Digest::of(Algorithm::Sha256, self.session.id().as_bytes()));
+        let named = digest.unwrap_or_else(|| Digest::of(Algorithm::Sha256, self.session.id.as_bytes()));
         blobs.make_room(repository, &named, size).await?;
         let Some(refusal) = registry.over_quota(&rules, repository, &named, size)? else { return Ok(()) };
         if registry.has_room_for_signature(&rules, repository, size)? {
@@ -58,7 +58,7 @@ impl SessionGuard {
     }
 
     async fn check_disk(&self, length: u64) -> Result<(), UploadError> {
-        let uploads = self.session.uploads();
+        let uploads = &self.session.uploads;
         let blobs = uploads.blobs();
         if uploads.has_disk_room(length).await? {
             return Ok(());

@@ -21,7 +21,7 @@ use super::Uploads;
 use crate::access::fairness::Holder;
 use crate::access::fairness::crowding::Holding;
 use crate::blobs::RoomFor;
-use crate::blobs::{Blobs, BodyError, Fanout, Pieces, StagingWriter};
+use crate::blobs::{BodyError, Fanout, Pieces, StagingWriter};
 use crate::http::memory::{Budget, Share};
 use crate::process::blocking::blocking;
 
@@ -95,13 +95,16 @@ pub(crate) enum UploadError {
 
 /// An upload session.
 pub(crate) struct Session {
-    uploads: Uploads,
-    id: Uuid,
-    repository: RepositoryName,
+    /// The sessions of this node.
+    pub(crate) uploads: Uploads,
+    /// The id of the session. It is also the request id of the proposal that links the finished blob.
+    pub(crate) id: Uuid,
+    /// The repository that the blob will belong to.
+    pub(crate) repository: RepositoryName,
     /// The client that opened the session.
-    actor: Arc<str>,
+    pub(super) actor: Arc<str>,
     /// The client that the session counts towards.
-    uploader: Holder,
+    pub(super) uploader: Holder,
     memory: Budget,
     content: Arc<tokio::sync::Mutex<SessionContent>>,
     offset: AtomicU64,
@@ -109,7 +112,7 @@ pub(crate) struct Session {
     /// When the session was opened or last received a body.
     touched: Mutex<Instant>,
     /// The digest that was proposed under this session's id.
-    proposed: OnceLock<Digest>,
+    pub(super) proposed: OnceLock<Digest>,
 }
 
 /// Where the bytes of a session are.
@@ -190,40 +193,6 @@ impl Session {
             touched: Mutex::new(Instant::now()),
             proposed: OnceLock::new(),
         }
-    }
-
-    /// The digest that was proposed under this session's id.
-    pub(super) fn proposed(&self) -> &OnceLock<Digest> {
-        &self.proposed
-    }
-
-    /// The client that opened the session.
-    pub(super) fn actor(&self) -> &Arc<str> {
-        &self.actor
-    }
-
-    /// The client that the session counts towards.
-    pub(super) fn uploader(&self) -> &Holder {
-        &self.uploader
-    }
-
-    /// The id of the session. It is also the request id of the proposal that links the finished blob.
-    pub(crate) fn id(&self) -> Uuid {
-        self.id
-    }
-
-    /// The repository that the blob will belong to.
-    pub(crate) fn repository(&self) -> &RepositoryName {
-        &self.repository
-    }
-
-    /// The sessions of this node.
-    pub(crate) fn uploads(&self) -> &Uploads {
-        &self.uploads
-    }
-
-    fn blobs(&self) -> &Blobs {
-        self.uploads.blobs()
     }
 
     /// The number of bytes of all completed requests.
@@ -333,7 +302,7 @@ impl SessionGuard {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
     {
-        let config = self.session.blobs().config();
+        let config = self.session.uploads.blobs().config();
         let limit = config.max_blob_size.as_u64();
         let start = self.offset();
         let mut pieces = Pieces::new(body, config.body_timeout);
@@ -348,7 +317,7 @@ impl SessionGuard {
                 return Err(UploadError::TooLarge { limit });
             }
             // Many clients do not say how long their upload is.
-            let blobs = self.session.blobs();
+            let blobs = self.session.uploads.blobs();
             if start + received > INLINE_BODY_MAX && blobs.disk().room_within_limit() < UNWRITTEN_MAX {
                 Box::pin(blobs.wait_for_room(UNWRITTEN_MAX, RoomFor::Push)).await;
             }
@@ -379,7 +348,7 @@ impl SessionGuard {
     /// Moves the bytes from memory to a file, and begins the copies on other nodes.
     async fn spill(&mut self) -> Result<(), UploadError> {
         self.session.uploads.make_room_for_file();
-        let blobs = self.session.blobs();
+        let blobs = self.session.uploads.blobs();
         let disk = blobs.disk().clone();
         let staging = blocking(move || disk.stage()).await??;
 
@@ -449,7 +418,7 @@ impl SessionGuard {
 
     /// Records that the file has become a blob here.
     pub(super) fn mark_sealed(&mut self, digest: Digest, size: u64) {
-        let (_, pin) = self.session.blobs().consensus().promises().pin(&digest);
+        let (_, pin) = self.session.uploads.blobs().consensus().promises().pin(&digest);
         *self.content = SessionContent::Sealed { digest, size, _pin: pin };
         self.session.offset.store(size, Ordering::Release);
     }

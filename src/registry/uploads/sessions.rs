@@ -71,8 +71,8 @@ fn idle_files_max() -> usize {
 /// Returns whether the session was ended.
 fn end_idle_session(table: &mut HashMap<Uuid, Arc<Session>>, session: &Session) -> bool {
     let Some(content) = session.end_if_idle() else { return false };
-    table.remove(&session.id());
-    tracing::debug!(upload = %session.id(), repository = %session.repository(), "ended an idle upload");
+    table.remove(&session.id);
+    tracing::debug!(upload = %session.id, repository = %session.repository, "ended an idle upload");
     if matches!(content, SessionContent::File(_)) {
         tokio::task::spawn_blocking(move || drop(content));
     }
@@ -85,7 +85,7 @@ pub(crate) struct OneRequest(pub(crate) Arc<Session>);
 
 impl Drop for OneRequest {
     fn drop(&mut self) {
-        self.0.uploads().close_session(self.0.id());
+        self.0.uploads.close_session(self.0.id);
     }
 }
 
@@ -125,13 +125,13 @@ impl Uploads {
             let sessions: Vec<_> = table.values().collect();
             let open: Vec<_> = sessions.iter().map(|session| session.as_holding()).collect();
             // Clients may share an account or an address, but rarely a repository as well.
-            let is_other_push = |position: usize| sessions[position].repository() != repository;
+            let is_other_push = |position: usize| sessions[position].repository != *repository;
             let position = crowding::displaced(&open, &uploader, is_other_push, self.shortage());
             let position = position.ok_or(UploadError::TooMany)?;
             let displaced = Arc::clone(sessions[position]);
             if !end_idle_session(&mut table, &displaced) {
                 displaced.fail_request();
-                table.remove(&displaced.id());
+                table.remove(&displaced.id);
             }
         }
 
@@ -170,8 +170,7 @@ impl Uploads {
     /// Finds an open session of this node. A session of another repository or client counts as unknown.
     pub(crate) fn find_session(&self, repository: &RepositoryName, id: Uuid) -> Result<Arc<Session>, UploadError> {
         let table = self.sessions.table.lock();
-        let is_own =
-            |session: &&Arc<Session>| session.repository() == repository && *session.actor() == actor::current();
+        let is_own = |session: &&Arc<Session>| session.repository == *repository && session.actor == actor::current();
         let session = table.get(&id).filter(is_own);
         session.cloned().ok_or(UploadError::Unknown)
     }
@@ -182,7 +181,7 @@ impl Uploads {
         let mut table = self.sessions.table.lock();
         let is_ended = !session.is_busy() && session.offset() == 0 && end_idle_session(&mut table, session);
         if is_ended {
-            self.sessions.moved.insert(session.id(), successor);
+            self.sessions.moved.insert(session.id, successor);
         }
         is_ended
     }
@@ -253,7 +252,7 @@ impl Uploads {
     fn largest_idle_files(&self) -> Vec<Arc<Session>> {
         let mut by_uploader = HashMap::<Holder, Vec<_>>::new();
         for session in self.sessions.table.lock().values().filter(|session| session.has_idle_file()) {
-            by_uploader.entry(session.uploader().clone()).or_default().push(Arc::clone(session));
+            by_uploader.entry(session.uploader.clone()).or_default().push(Arc::clone(session));
         }
         let bytes = |sessions: &Vec<Arc<Session>>| sessions.iter().map(|session| session.offset()).sum::<u64>();
         by_uploader.into_values().max_by_key(bytes).unwrap_or_default()

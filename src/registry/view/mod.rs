@@ -64,7 +64,7 @@ impl View {
     /// 500 if the guard has not identified the client.
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let guard = guard(request)?;
-        let registry = guard.consensus().registry().clone();
+        let registry = guard.consensus.registry().clone();
         let documents = guard.access().documents().clone();
         let notes = ContentNotes::of(request);
         Ok(Self { client: client(request)?, registry, documents, notes, blocked_blobs: BlockedBlobs::of(request)? })

@@ -56,7 +56,7 @@ impl Repository {
     /// 500 if the route has none, or needs no permission.
     pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         let name = checked_repository(request).ok_or_else(HttpError::internal)?;
-        let registry = super::guard(request)?.consensus().registry().clone();
+        let registry = super::guard(request)?.consensus.registry().clone();
         Ok(Self::new(registry, name, client(request)?, ContentNotes::of(request), BlockedBlobs::of(request)?))
     }
 

@@ -130,7 +130,7 @@ async fn contacts(node: Data<Node>) -> impl Responder {
 }
 
 async fn worker_failures(node: Data<Node>) -> impl Responder {
-    let mut failures = node.hooks.supervisor().failures();
+    let mut failures = node.hooks.supervisor.failures();
     failures.extend(node.second_sites.supervisor().failures());
     Json(failures)
 }

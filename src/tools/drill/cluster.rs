@@ -60,7 +60,7 @@ impl Observer {
     /// The cluster is not healthy, or has fewer voters than `wanted`; says why.
     pub(super) async fn require_healthy(&self, wanted: usize) -> anyhow::Result<usize> {
         let mut voters = 0;
-        for (node, status) in self.registry.nodes().iter().zip(self.statuses().await) {
+        for (node, status) in self.registry.nodes.iter().zip(self.statuses().await) {
             let status = status?;
             ensure!(status.own_verdict() == Verdict::Healthy, "{} reports: {}", node.name, status.summary());
             voters = status.nodes.iter().filter(|member| member.role != Role::Learner).count();
@@ -71,7 +71,7 @@ impl Observer {
 
     /// The state of the cluster as each node reports it.
     async fn statuses(&self) -> Vec<anyhow::Result<ClusterStatus>> {
-        let asked = self.registry.nodes().iter().enumerate().map(async |(number, node)| {
+        let asked = self.registry.nodes.iter().enumerate().map(async |(number, node)| {
             let there = self.registry.only(number);
             let answer = timeout(ANSWER_WITHIN, async {
                 there.get(0, "/readyz").await?;

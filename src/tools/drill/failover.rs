@@ -98,7 +98,7 @@ impl Endpoint {
 /// A client of all nodes. Each operation starts with the node `first`.
 #[derive(Clone, Debug)]
 pub(crate) struct FailoverClient {
-    nodes: Vec<Arc<Endpoint>>,
+    pub(crate) nodes: Vec<Arc<Endpoint>>,
     pub(crate) mode: Mode,
     tally: Option<Arc<Mutex<RequestTally>>>,
 }
@@ -121,10 +121,6 @@ impl FailoverClient {
     /// Makes this client add its requests to the tally.
     pub(crate) fn counted_in(self, tally: Option<Arc<Mutex<RequestTally>>>) -> Self {
         Self { tally, ..self }
-    }
-
-    pub(crate) fn nodes(&self) -> &[Arc<Endpoint>] {
-        &self.nodes
     }
 
     /// A client for a single node.

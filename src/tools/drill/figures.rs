@@ -52,7 +52,8 @@ pub(crate) struct Figures {
     tallies: [OperationTally; OperationKind::ALL.len()],
     push_gap: GapWatch,
     pull_gap: GapWatch,
-    troubles: Vec<TroubleSeen>,
+    /// The first operations that did not succeed.
+    pub(crate) troubles: Vec<TroubleSeen>,
     calm: Calm,
 }
 
@@ -160,11 +161,6 @@ impl Figures {
     /// The results for each kind of operation, for the report.
     pub(crate) fn operations(&self) -> Vec<Operations> {
         OperationKind::ALL.into_iter().map(|kind| self.tallies[kind as usize].shown(kind)).collect()
-    }
-
-    /// The first operations that did not succeed.
-    pub(crate) fn troubles(&self) -> Vec<TroubleSeen> {
-        self.troubles.clone()
     }
 
     fn gap_of(&mut self, kind: OperationKind) -> Option<&mut GapWatch> {
@@ -333,6 +329,6 @@ mod tests {
         assert_eq!(figures.count(OperationKind::is_pull), (0, 2));
         let pulls = &figures.operations()[2];
         assert_eq!((pulls.ok, pulls.failed, pulls.unknown), (0, 1, 1));
-        assert_eq!(figures.troubles().len(), 2);
+        assert_eq!(figures.troubles.len(), 2);
     }
 }

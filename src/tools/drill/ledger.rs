@@ -24,7 +24,7 @@ pub(super) struct Pushed {
 /// All pushes.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    acknowledged: Vec<Pushed>,
+    pub(super) acknowledged: Vec<Pushed>,
     /// Pushes with an unknown outcome. They need not exist, but have to be deleted.
     doubtful: Vec<Pushed>,
 }
@@ -51,10 +51,6 @@ impl Ledger {
         (count > 0).then(|| self.acknowledged[random.random_range(0..count)].clone())
     }
 
-    pub(super) fn acknowledged(&self) -> Vec<Pushed> {
-        self.acknowledged.clone()
-    }
-
     /// The repositories of all pushes that may exist.
     pub(super) fn repositories(&self) -> BTreeSet<String> {
         self.acknowledged.iter().chain(&self.doubtful).map(|pushed| pushed.place.repository.clone()).collect()
@@ -76,7 +72,7 @@ mod tests {
             ledger.add(place, &Image::mixed(&mut random), outcome);
         }
         assert_eq!(ledger.any(&mut random).expect("one is acknowledged").place.tag, "Ok");
-        assert_eq!(ledger.acknowledged().len(), 1);
+        assert_eq!(ledger.acknowledged.len(), 1);
         assert_eq!(ledger.repositories().len(), 2);
     }
 }

@@ -140,7 +140,7 @@ impl Rehearsal {
 
     /// Performs one operation and records its outcome.
     async fn perform(&self, operation: &Operation) {
-        let first = rand::random_range(0..self.registry.nodes().len().max(1));
+        let first = rand::random_range(0..self.registry.nodes.len().max(1));
         let begun = self.figures.lock().begin(self.now());
         let done = tokio::time::timeout(OPERATION_WITHIN, self.ask(operation, first)).await;
         let done = done.unwrap_or_else(|_| Err(given_up(operation)));
@@ -193,7 +193,7 @@ impl Rehearsal {
             // This node cannot respond, so ask another one, as a client would.
             Err(_) => return self.registry.manifest(node + 1, &repository, MOVING).await.map(drop),
         };
-        let name = self.registry.nodes().get(node).map_or("?", |node| node.name.as_str());
+        let name = self.registry.nodes.get(node).map_or("?", |node| node.name.as_str());
         self.tag.lock().judge(floor, name, shown.as_deref(), warned);
         Ok(())
     }

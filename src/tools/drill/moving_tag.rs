@@ -25,7 +25,7 @@ struct Version {
 pub(super) struct MovingTag {
     versions: Vec<Version>,
     acknowledged: Option<usize>,
-    reads: TagReads,
+    pub(super) reads: TagReads,
 }
 
 impl MovingTag {
@@ -81,10 +81,6 @@ impl MovingTag {
         let version = &self.versions[version];
         version.is_disputed || version.outcome == Some(Outcome::Unknown)
     }
-
-    pub(super) fn reads(&self) -> TagReads {
-        self.reads.clone()
-    }
 }
 
 #[cfg(test)]
@@ -102,7 +98,7 @@ mod tests {
 
     fn stale(mut tag: MovingTag, floor: Option<usize>, digest: Option<&str>) -> u64 {
         tag.judge(floor, "n1", digest, false);
-        tag.reads().stale
+        tag.reads.stale
     }
 
     #[test]
@@ -139,6 +135,6 @@ mod tests {
     fn an_answer_that_warns_is_not_judged() {
         let mut warned = tag(&[(Outcome::Ok, false), (Outcome::Ok, false)]);
         warned.judge(Some(1), "n1", Some("d0"), true);
-        assert_eq!((warned.reads().judged, warned.reads().warned, warned.reads().stale), (0, 1, 0));
+        assert_eq!((warned.reads.judged, warned.reads.warned, warned.reads.stale), (0, 1, 0));
     }
 }

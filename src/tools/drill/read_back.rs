@@ -20,8 +20,8 @@ const DELETE_WITHIN: Duration = Duration::from_secs(60);
 
 /// Reads every acknowledged push from each node separately, by digest (with its blobs) and by tag.
 pub(super) async fn read_back(rehearsal: &Rehearsal) -> ReadBack {
-    let pushes = rehearsal.ledger.lock().acknowledged();
-    let nodes = rehearsal.registry.nodes();
+    let pushes = rehearsal.ledger.lock().acknowledged.clone();
+    let nodes = &rehearsal.registry.nodes;
     let deadline = Instant::now() + READ_TIMEOUT;
     let readers: Vec<FailoverClient> = (0..nodes.len()).map(|node| rehearsal.registry.only(node)).collect();
     let all = pushes.iter().enumerate().flat_map(|(number, pushed)| {

@@ -92,7 +92,7 @@ async fn rehearse(order: &Order, observer: &Observer, rehearsal: &Arc<Rehearsal>
     let started_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     rehearsal.note(format_args!("waiting up to {} s for a healthy cluster", HEALTHY_WITHIN.as_secs()));
     let voters = observer.until_healthy(1, HEALTHY_WITHIN).await.context("the cluster is not healthy")?;
-    let names: Vec<&str> = observer.registry.nodes().iter().map(|node| node.name.as_str()).collect();
+    let names: Vec<&str> = observer.registry.nodes.iter().map(|node| node.name.as_str()).collect();
     rehearsal.note(format_args!("the cluster is healthy; starting the load on {}", names.join(", ")));
     let mut load = Load::start(rehearsal);
     let problems = tokio::select! {
@@ -206,7 +206,7 @@ fn report(
     read_back: ReadBack,
 ) -> Report {
     let figures = rehearsal.figures.lock();
-    let tag_reads = rehearsal.tag.lock().reads();
+    let tag_reads = rehearsal.tag.lock().reads.clone();
     let (without_push, without_pull) = figures.gaps();
     let requests = rehearsal.requests.as_ref().map(|tally| tally.lock().shown());
     let measured = Measured {
@@ -229,7 +229,7 @@ fn report(
         objectives,
         problems,
         operations: figures.operations(),
-        troubles: figures.troubles(),
+        troubles: figures.troubles.clone(),
         without_push,
         without_pull,
         read_back,

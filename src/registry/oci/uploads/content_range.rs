@@ -4,8 +4,10 @@
 /// The position of a chunk in its blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChunkRange {
-    first: u64,
-    length: u64,
+    /// The position of the first byte.
+    pub(crate) first: u64,
+    /// The length in bytes.
+    pub(crate) length: u64,
 }
 
 impl ChunkRange {
@@ -27,16 +29,6 @@ impl ChunkRange {
         let last = number(last)?;
         let length = last.checked_sub(first)?.checked_add(1)?;
         Some(Self { first, length })
-    }
-
-    /// The position of the first byte.
-    pub(crate) fn first(self) -> u64 {
-        self.first
-    }
-
-    /// The length in bytes.
-    pub(crate) fn length(self) -> u64 {
-        self.length
     }
 }
 

@@ -56,11 +56,11 @@ pub(super) async fn attempt(
 
     let uploader = PoolClient::current().ok_or_else(HttpError::internal)?.holder;
     let Ok(successor) = uploads.open_session(repository, uploader).await else { return Ok(TakeOver::None) };
-    match forward::ask_for_session(uploads, repository, id, owner, successor.id()).await {
-        Some(StatusCode::NO_CONTENT) => Ok(TakeOver::Agreed(successor.id())),
+    match forward::ask_for_session(uploads, repository, id, owner, successor.id).await {
+        Some(StatusCode::NO_CONTENT) => Ok(TakeOver::Agreed(successor.id)),
         // An owner that was only paused may still agree, so the new session stays.
         None | Some(StatusCode::GONE) if is_closing || request.headers().contains_key(CONTENT_RANGE) => {
-            Ok(TakeOver::Orphan(successor.id()))
+            Ok(TakeOver::Orphan(successor.id))
         }
         None => Err(lost()),
         Some(_) => {
