@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::options::Format;
 use crate::client::api;
-use crate::node::cluster::recovery::{each_file, incomplete_images};
+use crate::node::cluster::recovery::incomplete_images;
 use crate::peers::node_id;
 use crate::registry::maintenance::{Verification, take_back};
 use crate::server::lifecycle;
@@ -97,7 +97,8 @@ impl Fsck {
         })?;
         let mut lost = damaged.clone();
         let mut elsewhere = 0_u64;
-        each_file(&registry, &mut |digest| {
+        for blob in registry.walk_file_blobs() {
+            let (digest, _) = blob?;
             if disk.size(&digest)?.is_some() || damaged.contains(&digest) {
             } else if members == 1 {
                 complain(format_args!("{digest} is missing"));
@@ -105,8 +106,7 @@ impl Fsck {
             } else {
                 elsewhere += 1;
             }
-            Ok(())
-        })?;
+        }
         let incomplete = incomplete_images(&registry, &lost, &mut |image, digest| {
             complain(format_args!("{image} needs {digest}, which is damaged or missing"));
         })?;

@@ -28,6 +28,13 @@ impl Registry {
         paging::rows(|last| self.repositories_with_deleted(last, WALK_PAGE))
     }
 
+    /// All [digests that are stored as files](Self::file_blobs), with their sizes in bytes.
+    pub fn walk_file_blobs(&self) -> impl Iterator<Item = Result<(Digest, u64), StorageError>> {
+        paging::rows(|last: Option<&(Digest, u64)>| {
+            self.file_blobs(last.map(|(digest, _)| digest), WALK_PAGE).map(|page| page.blobs)
+        })
+    }
+
     /// All tags of a repository, with what they point at.
     pub fn walk_tags(
         &self,

@@ -27,9 +27,6 @@ const QUORUM_WITHIN: Duration = Duration::from_secs(10);
 /// How often to check whether a request still makes sense.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How many rows are read at a time.
-const PAGE: usize = 1000;
-
 named_enum! {
     /// A change of a node's own data.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -178,31 +175,15 @@ pub(crate) fn rebuild_if_requested(
 /// Logs each tag whose image is not complete on this disk. Returns their number.
 fn report_lost(registry: &Registry, disk: &BlobStore) -> Result<u64, StorageError> {
     let mut missing = HashSet::new();
-    each_file(registry, &mut |digest| {
+    for blob in registry.walk_file_blobs() {
+        let (digest, _) = blob?;
         if disk.size(&digest)?.is_none() {
             missing.insert(digest);
         }
-        Ok(())
-    })?;
+    }
     incomplete_images(registry, &missing, &mut |image, digest| {
         tracing::error!(image, %digest, "this node lacks a part of an image");
     })
-}
-
-/// Visits all digests that the nodes of the cluster store as files.
-pub(crate) fn each_file(
-    registry: &Registry,
-    visit: &mut dyn FnMut(Digest) -> Result<(), StorageError>,
-) -> Result<(), StorageError> {
-    let mut after = None;
-    loop {
-        let page = registry.file_blobs(after.as_ref(), PAGE)?;
-        page.blobs.into_iter().try_for_each(|(digest, _)| visit(digest))?;
-        after = page.next;
-        if after.is_none() {
-            return Ok(());
-        }
-    }
 }
 
 /// Reports each tag whose image needs one of the missing digests, with that digest, and each such manifest without a tag.

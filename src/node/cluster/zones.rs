@@ -41,9 +41,6 @@ const ROOM_USED_MAX: u64 = 90;
 /// A cluster is known to use zones if this many members have one, or all others. Several nodes may join at once.
 const ZONED_MEMBERS_MIN: usize = 3;
 
-/// How many rows of the state are read at a time.
-const PAGE_ROWS: usize = 1000;
-
 /// What a node knows about its zone.
 pub(crate) struct Zones {
     blobs: Blobs,
@@ -297,21 +294,15 @@ fn shares(consensus: &Consensus, default: usize, layouts: &[Vec<Member>; 2]) -> 
     let registry = consensus.registry();
     let replicas = registry.replicas(&consensus.rules(), default)?;
     let mut shares = [Shares::new(), Shares::new()];
-    let mut after = None;
-    loop {
-        let page = registry.file_blobs(after.as_ref(), PAGE_ROWS)?;
-        for (digest, size) in &page.blobs {
-            for (members, shares) in layouts.iter().zip(&mut shares) {
-                for node in placement::placed(digest, members, replicas.of(digest, default)) {
-                    *shares.entry(node).or_default() += size;
-                }
+    for blob in registry.walk_file_blobs() {
+        let (digest, size) = blob?;
+        for (members, shares) in layouts.iter().zip(&mut shares) {
+            for node in placement::placed(&digest, members, replicas.of(&digest, default)) {
+                *shares.entry(node).or_default() += size;
             }
         }
-        after = page.next;
-        if after.is_none() {
-            return Ok(shares);
-        }
     }
+    Ok(shares)
 }
 
 fn missing_label(name: &str) -> Problem {
