@@ -382,19 +382,13 @@ impl Liveness {
                     )));
                 }
 
-                let version = match contact.version.take() {
-                    Some(known) if known.version == pong.version => known,
-                    _ => SeenVersion { version: pong.version.clone(), since: now },
-                };
-                let round_trips = contact.round_trips.clone();
-                *contact = Contact {
-                    heard_at: Some(now),
-                    last_pong: Some(ReceivedPong { pong, received_at: now }),
-                    removed_since,
-                    version: Some(version),
-                    failure: None,
-                    round_trips,
-                };
+                if contact.version.as_ref().is_none_or(|known| known.version != pong.version) {
+                    contact.version = Some(SeenVersion { version: pong.version.clone(), since: now });
+                }
+                contact.heard_at = Some(now);
+                contact.last_pong = Some(ReceivedPong { pong, received_at: now });
+                contact.removed_since = removed_since;
+                contact.failure = None;
             }
             // The node refuses connections, so it need not time out first.
             Err(CallError::Unreachable(_)) => contact.heard_at = None,
