@@ -5,9 +5,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join;
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
-use kube::{Api, Client};
+use kube::{Api, Client, Resource};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -60,13 +61,14 @@ impl Installation {
         format!("{}-cluster", self.name)
     }
 
-    fn config_maps(&self) -> Api<ConfigMap> {
+    /// The objects of one kind in the namespace of the installation.
+    pub(super) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType: Default>>(&self) -> Api<K> {
         Api::default_namespaced(self.client.clone())
     }
 
     /// Reads a ConfigMap. The outer error means that there was no answer.
     pub(super) async fn read_map(&self, name: &str) -> anyhow::Result<kube::Result<Option<ConfigMap>>> {
-        let found = timeout(ANSWER_TIMEOUT, self.config_maps().get_opt(name)).await;
+        let found = timeout(ANSWER_TIMEOUT, self.api::<ConfigMap>().get_opt(name)).await;
         found.with_context(|| format!("cannot read the ConfigMap {name}: no answer"))
     }
 
@@ -81,7 +83,8 @@ impl Installation {
     pub(super) async fn annotate(&self, annotations: Value) -> anyhow::Result<()> {
         let name = self.cluster_map();
         let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
-        let patched = timeout(ANSWER_TIMEOUT, self.config_maps().patch(&name, &PatchParams::default(), &patch)).await;
+        let patched =
+            timeout(ANSWER_TIMEOUT, self.api::<ConfigMap>().patch(&name, &PatchParams::default(), &patch)).await;
         match patched.with_context(|| format!("cannot write the ConfigMap {name}: no answer"))? {
             Err(error) if self.can_do_without(&error) => Ok(()),
             patched => patched.map(drop).with_context(|| format!("cannot write the ConfigMap {name}")),
@@ -99,7 +102,7 @@ impl Installation {
     /// The API server does not answer or refuses, or the cluster exists already: then another secret would not fit.
     pub(crate) async fn provide_secret(&self, new: impl FnOnce() -> anyhow::Result<String>) -> anyhow::Result<()> {
         let name = format!("{}-secret", self.name);
-        let secrets = Api::<Secret>::default_namespaced(self.client.clone());
+        let secrets = self.api::<Secret>();
         let found = match secrets.get_opt(&name).await {
             Err(kube::Error::Api(refused)) if refused.code == 403 => bail!(
                 "there is no cluster secret, and this account may not read the Secret {name}: give it the chart's Role, or \
@@ -130,7 +133,7 @@ impl Installation {
 
     /// The scanner's key in the Secret with this name; `None` if there is no such Secret.
     pub(crate) async fn scanner_key(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
-        let secrets = Api::<Secret>::default_namespaced(self.client.clone());
+        let secrets = self.api::<Secret>();
         let Some(found) = timeout(ANSWER_TIMEOUT, secrets.get_opt(name)).await?? else { return Ok(None) };
         let key = found.data.unwrap_or_default().remove(SCANNER_KEY);
         Ok(Some(key.with_context(|| format!("it has no key `{SCANNER_KEY}`"))?.0))
@@ -138,7 +141,7 @@ impl Installation {
 
     /// Creates the Secret with the scanner's key. It never replaces one.
     pub(crate) async fn store_scanner_key(&self, name: &str, key: String) -> anyhow::Result<()> {
-        let secrets = Api::<Secret>::default_namespaced(self.client.clone());
+        let secrets = self.api::<Secret>();
         let string_data = Some(BTreeMap::from([(SCANNER_KEY.to_owned(), key)]));
         let secret = Secret { metadata: self.meta(name.to_owned()), string_data, ..Secret::default() };
         timeout(ANSWER_TIMEOUT, secrets.create(&PostParams::default(), &secret)).await??;
@@ -149,7 +152,7 @@ impl Installation {
     /// The id of the cluster that this installation formed; `None` before that.
     pub(crate) async fn cluster(&self) -> anyhow::Result<Option<String>> {
         let name = self.cluster_map();
-        let found = match self.config_maps().get_opt(&name).await {
+        let found = match self.api::<ConfigMap>().get_opt(&name).await {
             Err(error) if self.can_do_without(&error) => None,
             found => found.with_context(|| format!("cannot read the ConfigMap {name}"))?,
         };
@@ -159,7 +162,7 @@ impl Installation {
     /// The IP addresses of the Service for clients, and of the one for this pod alone if it has one. DNS may
     /// still have those of an earlier installation.
     pub(crate) async fn service_addresses(&self, pod: &str) -> anyhow::Result<BTreeSet<String>> {
-        let services = Api::<Service>::default_namespaced(self.client.clone());
+        let services = self.api::<Service>();
         let both = try_join(services.get_opt(&self.name), services.get_opt(pod));
         let (shared, own) = timeout(ANSWER_TIMEOUT, both).await??;
         Ok([shared, own].into_iter().filter_map(|service| service?.spec?.cluster_ips).flatten().collect())
@@ -174,7 +177,7 @@ impl Installation {
             // With a line end, so that the files of two clusters can be joined.
             (AUTHORITY_KEY.to_owned(), format!("{authority}\n")),
         ]);
-        let maps = self.config_maps();
+        let maps = self.api::<ConfigMap>();
         let found = match maps.get_opt(&name).await {
             Err(error) if self.can_do_without(&error) => return Ok(()),
             found => found.with_context(|| format!("cannot read the ConfigMap {name}"))?,

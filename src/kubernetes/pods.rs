@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use anyhow::Context as _;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
@@ -55,13 +54,9 @@ impl From<Pod> for PodState {
 }
 
 impl Installation {
-    pub(super) fn pods(&self) -> Api<Pod> {
-        Api::default_namespaced(self.client.clone())
-    }
-
     /// The pod with this name, if it exists.
     pub(super) async fn read_pod(&self, name: &str) -> anyhow::Result<Option<PodState>> {
-        let found = self.pods().get_opt(name).await.with_context(|| format!("cannot read the pod {name}"))?;
+        let found = self.api::<Pod>().get_opt(name).await.with_context(|| format!("cannot read the pod {name}"))?;
         Ok(found.map(PodState::from))
     }
 
@@ -93,7 +88,7 @@ impl Installation {
         params: &PatchParams,
         patch: serde_json::Value,
     ) -> anyhow::Result<bool> {
-        match self.pods().patch_status(name, params, &Patch::Strategic(patch)).await {
+        match self.api::<Pod>().patch_status(name, params, &Patch::Strategic(patch)).await {
             Err(kube::Error::Api(refused)) if matches!(refused.code, 404 | 409) => Ok(false),
             patched => patched.map(|_| true).with_context(|| format!("cannot change the status of the pod {name}")),
         }

@@ -48,7 +48,7 @@ impl Installation {
     pub(crate) async fn pending_founder(&self, founders: usize) -> Option<String> {
         for ordinal in 0..founders {
             let name = self.pod(ordinal);
-            let pod = timeout(ANSWER_TIMEOUT, self.pods().get(&name)).await.ok()?.ok()?;
+            let pod = timeout(ANSWER_TIMEOUT, self.api::<Pod>().get(&name)).await.ok()?.ok()?;
             if let Some(reason) = pending_reason(&pod) {
                 return Some(format!("the pod {name} cannot be scheduled: {reason}"));
             }
@@ -61,7 +61,7 @@ impl Installation {
         let mut demands = PodPlacement::default();
         for ordinal in 0..PODS_MAX {
             let name = self.pod(ordinal);
-            let pod = match self.pods().get_opt(&name).await? {
+            let pod = match self.api::<Pod>().get_opt(&name).await? {
                 Some(pod) => pod,
                 None if ordinal < members => continue,
                 None => break,

@@ -4,7 +4,6 @@ use std::sync::Once;
 
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Event;
-use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::time::timeout;
@@ -29,10 +28,6 @@ pub(crate) struct Size {
 }
 
 impl Installation {
-    fn stateful_sets(&self) -> Api<StatefulSet> {
-        Api::default_namespaced(self.client.clone())
-    }
-
     /// The number in the name of a pod of this installation.
     pub(crate) fn ordinal(&self, pod: &str) -> Option<usize> {
         pod.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
@@ -46,7 +41,7 @@ impl Installation {
     /// The size of the StatefulSet; `None` if it is being deleted, or if this account may not read it.
     pub(crate) async fn size(&self) -> anyhow::Result<Option<Size>> {
         // A node that stops waits for this, and the client would repeat a limited request for minutes.
-        let found = timeout(ANSWER_TIMEOUT, self.stateful_sets().get_opt(&self.name)).await;
+        let found = timeout(ANSWER_TIMEOUT, self.api::<StatefulSet>().get_opt(&self.name)).await;
         let found = match found.with_context(|| format!("cannot read the StatefulSet {}: no answer", self.name))? {
             // `helm uninstall` deletes the account and its permissions, too, while the pods are still ending.
             Err(kube::Error::Api(refused)) if matches!(refused.code, 401 | 403) => return Ok(None),
@@ -67,7 +62,7 @@ impl Installation {
     /// replaced, and the claim cannot be expanded. So the larger one counts.
     pub(crate) async fn volume_bytes(&self, pod: &str) -> anyhow::Result<Option<u64>> {
         static WARNED: [Once; 2] = [Once::new(), Once::new()];
-        let set = if_allowed(self.stateful_sets().get_opt(&self.name).await, "StatefulSet", &WARNED[0]);
+        let set = if_allowed(self.api::<StatefulSet>().get_opt(&self.name).await, "StatefulSet", &WARNED[0]);
         let set = set.with_context(|| format!("cannot read the StatefulSet {}", self.name))?;
         let Some(spec) = set.and_then(|set| set.spec) else { return Ok(None) };
         let mut templates = spec.volume_claim_templates.into_iter().flatten();
@@ -75,7 +70,7 @@ impl Installation {
             return Ok(None);
         };
         let name = format!("data-{pod}");
-        let claims = Api::<PersistentVolumeClaim>::default_namespaced(self.client.clone());
+        let claims = self.api::<PersistentVolumeClaim>();
         let claim = if_allowed(claims.get_opt(&name).await, "PersistentVolumeClaim", &WARNED[1]);
         let claim = claim.with_context(|| format!("cannot read the PersistentVolumeClaim {name}"))?;
         Ok(requested_bytes(template).max(claim.and_then(requested_bytes)))
@@ -85,7 +80,7 @@ impl Installation {
     pub(crate) async fn check_may_resize(&self) -> anyhow::Result<()> {
         let dry_run = PatchParams::default().dry_run();
         let nothing = Patch::Merge(json!({}));
-        match self.stateful_sets().patch_scale(&self.name, &dry_run, &nothing).await {
+        match self.api::<StatefulSet>().patch_scale(&self.name, &dry_run, &nothing).await {
             Err(kube::Error::Api(refused)) if refused.code == 403 => bail!(
                 "this account may not scale the StatefulSet {}: change `replicas` instead, or set the chart's value \
                  rbac.resize to true",
@@ -98,14 +93,14 @@ impl Installation {
     /// Changes the number of pods.
     pub(crate) async fn scale(&self, replicas: usize) -> anyhow::Result<()> {
         let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
-        let scaled = self.stateful_sets().patch_scale(&self.name, &PatchParams::default(), &patch).await;
+        let scaled = self.api::<StatefulSet>().patch_scale(&self.name, &PatchParams::default(), &patch).await;
         scaled.map(drop).with_context(|| format!("cannot scale the StatefulSet {}", self.name))
     }
 
     /// Deletes the volume of a pod. Kubernetes keeps it until the pod has ended.
     pub(crate) async fn delete_volume(&self, ordinal: usize) -> anyhow::Result<()> {
         let name = format!("data-{}", self.pod(ordinal));
-        let claims = Api::<PersistentVolumeClaim>::default_namespaced(self.client.clone());
+        let claims = self.api::<PersistentVolumeClaim>();
         match claims.delete(&name, &DeleteParams::default()).await {
             Err(kube::Error::Api(missing)) if missing.code == 404 => Ok(()),
             other => other.map(drop).with_context(|| format!("cannot delete the PersistentVolumeClaim {name}")),
@@ -131,7 +126,7 @@ impl Installation {
             "lastTimestamp": time,
             "count": 1,
         }))?;
-        let events = Api::<Event>::default_namespaced(self.client.clone());
+        let events = self.api::<Event>();
         let created = timeout(ANSWER_TIMEOUT, events.create(&PostParams::default(), &event)).await;
         match created.context("cannot create an Event: no answer")? {
             Err(error) if self.can_do_without(&error) => Ok(()),
