@@ -57,7 +57,7 @@ pub use serve::{Caller, ServeError};
 
 use self::checkups::Checkups;
 use self::forwarding::Forwarding;
-use self::liveness::{Liveness, ReleaseTimes};
+use self::liveness::Liveness;
 use self::moving::OwnMove;
 use self::read_gate::ReadGate;
 use self::receiving::Receiving;
@@ -284,7 +284,7 @@ impl Consensus {
             raft,
             registry,
             metadata,
-            latencies: Latencies { log_sync: log.sync_times(), ..Latencies::default() },
+            latencies: Latencies { log_sync: log.store.sync_times(), ..Latencies::default() },
             log,
             watches,
             liveness,
@@ -417,6 +417,11 @@ impl Consensus {
     /// The leader, if one is known.
     pub fn leader(&self) -> Option<NodeId> {
         self.inner.raft.server_metrics().borrow_watched().current_leader
+    }
+
+    /// Whether this node takes itself for the leader.
+    pub fn is_leader(&self) -> bool {
+        self.leader() == Some(self.node_id())
     }
 
     /// How long ago a majority of the voters last answered, accurate to about a second.
@@ -585,7 +590,7 @@ impl Consensus {
             leader: metrics.current_leader,
             snapshot_index: metrics.snapshot.map_or(0, |log_id| log_id.index),
             log_bytes: self.inner.log.size_bytes(),
-            log_syncs: self.inner.log.sync_count(),
+            log_syncs: self.inner.log.store.sync_count(),
             snapshots_built: counters.built.load(Ordering::Relaxed),
             snapshots_sent: counters.sent.load(Ordering::Relaxed),
             snapshots_installed: counters.installed.load(Ordering::Relaxed),
@@ -617,10 +622,6 @@ impl Consensus {
         self.rules().fewest_replicas().map_or(self.replicas(), |rule| rule.min(self.replicas()))
     }
 
-    pub(crate) fn options(&self) -> &Options {
-        &self.inner.options
-    }
-
     /// Stops this node, because it needs another release.
     pub(crate) fn dismiss(&self, incompatible: StorageError) {
         let reason = incompatible.to_string();
@@ -644,11 +645,6 @@ impl Consensus {
         self.inner.client.incompatible()
     }
 
-    /// How long a node has run its release, and how long it has been silent.
-    pub(crate) fn release_times(&self, id: NodeId) -> ReleaseTimes {
-        self.inner.liveness.release_times(id)
-    }
-
     /// The level of this node's state.
     pub fn level(&self) -> u32 {
         self.inner.watches.progress.borrow().level
@@ -657,26 +653,6 @@ impl Consensus {
     /// Whether openraft has stopped.
     pub(crate) fn has_ended(&self) -> bool {
         self.inner.raft.metrics().borrow_watched().running_state.is_err()
-    }
-
-    pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateStore> {
-        &self.inner.raft
-    }
-
-    pub(crate) fn removing(&self) -> &Mutex<()> {
-        &self.inner.removing
-    }
-
-    pub(crate) fn client(&self) -> &RaftClient {
-        &self.inner.client
-    }
-
-    pub(crate) fn metadata(&self) -> &StateRows {
-        &self.inner.metadata
-    }
-
-    pub(crate) fn receiving(&self) -> &Mutex<Receiving> {
-        &self.inner.receiving
     }
 
     /// The answer to a ping from the node `caller`.

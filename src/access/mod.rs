@@ -183,6 +183,7 @@ struct Bearer {
 }
 
 /// The answer of [`Access::explain`].
+#[derive(Default)]
 pub(crate) struct Explained {
     /// `None` if it may not.
     pub(crate) reason: Option<Reason>,
@@ -492,14 +493,7 @@ impl Access {
         repository: Option<&RepositoryName>,
     ) -> Result<Explained, LoginError> {
         if !self.0.is_required {
-            return Ok(Explained {
-                reason: Some(Reason::Open),
-                exists: true,
-                rule: None,
-                team: None,
-                near_miss: String::new(),
-                issuer_groups: None,
-            });
+            return Ok(Explained { reason: Some(Reason::Open), exists: true, ..Explained::default() });
         }
         let accounts = self.accounts().await?;
         let client = match Actor::parse(name) {
@@ -517,13 +511,11 @@ impl Access {
             None => self.role(&client.identity, needed, repository).await?,
             reason => reason,
         };
-        let rule = match reason {
-            Some(Reason::Rule(number)) => accounts.sentence(number),
-            _ => None,
-        };
-        let team = match reason {
-            Some(Reason::Rule(number)) => accounts.team_of(number).map(str::to_owned),
-            _ => None,
+        let (rule, team) = match reason {
+            Some(Reason::Rule(number)) => {
+                (accounts.rules.sentence(number), accounts.rules.team_of(number).map(str::to_owned))
+            }
+            _ => (None, None),
         };
         let issuer_groups = match accounts.issuer_of(name) {
             Some(issuer) if reason.is_none() && name != &**asking.name() => {

@@ -15,7 +15,6 @@ use tokio::sync::Semaphore;
 
 use super::documents::unconfirmed::replica_warning;
 use super::documents::{Terms, change, put_on_terms, refused, text_at, unavailable};
-use super::routes::Routes;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::access::passwords::hashed;
 use crate::access::{Client, Login, LoginError};
@@ -25,7 +24,6 @@ use crate::documents::account_changes::{self, RevokedBy};
 use crate::documents::parse_stored;
 use crate::documents::revocations::is_user;
 use crate::documents::teams::Team;
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
@@ -49,11 +47,6 @@ const OWN_REVOCATION_EVERY: Duration = Duration::from_secs(10);
 
 /// The users who have done that lately, and when.
 static OWN_REVOCATIONS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(get_account).service(change_password).service(revoke_own).service(revoke_user);
-}
 
 /// Who a client is, and what it may do.
 #[derive(Debug, Serialize, Deserialize)]
@@ -167,7 +160,7 @@ pub(crate) struct OwnRevocation {
 /// Says who the client is and what it may do.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = Profile))))]
 #[get("/api/v1/account")]
-async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
     Ok(HttpResponse::Ok().json(Profile::of(&*client(&request)?)))
 }
 
@@ -181,7 +174,7 @@ async fn get_account(request: HttpRequest) -> Result<HttpResponse, HttpError> {
     )
 ))]
 #[put("/api/v1/account/password")]
-async fn change_password(
+pub(super) async fn change_password(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -195,7 +188,7 @@ async fn change_password(
     node.consensus.read_barrier().await?;
     let document = DocumentName::new(DocumentKind::User, name)?;
     let stored = text_at(&node, &document, node.consensus.applied_index()).await?;
-    let wrong = || HttpError::new(StatusCode::FORBIDDEN, Code::Denied, "the current password is wrong");
+    let wrong = || HttpError::forbidden("the current password is wrong");
     let (revision, text) = stored.ok_or_else(wrong)?;
     match node.guard.access().log_in(name, &current, connection(&request)?.address).await {
         Ok(verified) if verified.login == Login::Password => {}
@@ -225,7 +218,7 @@ async fn change_password(
     )
 ))]
 #[post("/api/v1/account/revoke")]
-async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn revoke_own(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
     let done = revoke_own_tokens(&node, &client).await?;
     Ok(at_revision(done.revision, Freshness::Current, &done))
@@ -300,7 +293,7 @@ async fn warnings_of_sites(node: &Node, client: &Client) -> Vec<String> {
     responses((status = 200, body = AccountChanged), (status = 404, description = "There is no such user or issuer")),
 ))]
 #[post("/api/v1/revocations")]
-async fn revoke_user(
+pub(super) async fn revoke_user(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
@@ -348,8 +341,7 @@ async fn body<T: DeserializeOwned>(
     payload: web::Payload,
     expected: &str,
 ) -> Result<T, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(request, payload, BODY_MAX).await?;
     let Object(value) = serde_json::from_slice(&body).map_err(|_| refused(format_args!("expected {expected}")))?;
     Ok(value)
 }

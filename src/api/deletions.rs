@@ -5,8 +5,6 @@ use flotilla_raft::json::Object;
 use serde::{Deserialize, Serialize};
 
 use super::documents::refused;
-use super::routes::Routes;
-use crate::http::body::read_body;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::registry::maintenance::PlannedDeletion;
@@ -14,11 +12,6 @@ use crate::registry::view::{Repository, View};
 
 /// The maximum size of a request body, in bytes.
 const BODY_MAX: u64 = 1 << 20;
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(preview_deletion);
-}
 
 /// What speaks against a deletion.
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,13 +28,12 @@ pub(crate) struct DeletionPreview {
     responses((status = 200, body = DeletionPreview)),
 ))]
 #[post("/api/v1/deletions/{repository:.+}/preview")]
-async fn preview_deletion(
+pub(super) async fn preview_deletion(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object::<PlannedDeletion>(deletion) = serde_json::from_slice(&body).map_err(refused)?;
     Ok(HttpResponse::Ok().json(DeletionPreview { warnings: warnings(&node, &request, deletion).await? }))
 }

@@ -110,7 +110,7 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     gauge("upload_copies", "Copies on this node of upload sessions that belong to other nodes", copies);
     gauge("staging_bytes", "Bytes of unfinished uploads on this node's disk", disk.staging_bytes());
     let help = "Bytes of blobs that this node keeps for its clients, and deletes when it needs the space";
-    gauge("passing_copies_bytes", help, disk.passing_bytes());
+    gauge("passing_copies_bytes", help, disk.passing().bytes());
     gauge("disk_min_free_bytes", "Free space below which this node refuses pushes", node.config.min_free.as_u64());
     gauge(
         "disk_free_bytes",
@@ -123,7 +123,7 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     gauge("repositories_shared_bytes", "Size of what more than one repository holds, counted once", size.shared_bytes);
     let blocks = node.documents.blocks(node.consensus.registry()).map_or(0, |blocks| blocks.all.len());
     gauge("blocks", "Active blocks of images", blocks as u64);
-    gauge("watchers", "Clients that watch for changes on this node", node.watches.watchers() as u64);
+    gauge("watchers", "Clients that watch for changes on this node", node.watches.subscribers.watchers() as u64);
     let help = "When the next robot's token expires, in seconds since the Unix epoch; 0 if none does";
     gauge("access_next_expiry_timestamp_seconds", help, node.guard.access().next_expiry());
     if let Some(certificate) = &node.certificates.clients {

@@ -1,15 +1,12 @@
 //! The HTTP API for the reports of other Kubernetes clusters.
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, get, put, web};
 use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
 
 use super::documents::refused;
-use super::routes::Routes;
 use crate::documents::access::Permission;
-use crate::http::body::read_body;
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
@@ -25,15 +22,10 @@ const BODY_MAX: u64 = 16 << 20;
 /// The memory for comparing a report with the last one, as a multiple of its size.
 const COMPARE_MEMORY: usize = 4;
 
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(list_clusters).service(await_report).service(put_report);
-}
-
 /// Lists the other Kubernetes clusters, and when each last reported.
 #[cfg_attr(test, utoipa::path(responses((status = 200, body = ReportingClusters))))]
 #[get("/api/v1/clusters")]
-async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     let clusters = node.maintenance.reporters().current().await?.iter().map(Reporter::status).collect();
     Ok(at_revision(node.consensus.applied_index(), freshness, &ReportingClusters { clusters }))
@@ -49,7 +41,7 @@ async fn list_clusters(node: web::Data<Node>) -> Result<HttpResponse, HttpError>
     responses((status = 200, body = ReportTurn), (status = 404, description = "No document declares this cluster")),
 ))]
 #[get("/api/v1/clusters/{name}/report")]
-async fn await_report(
+pub(super) async fn await_report(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
@@ -76,16 +68,15 @@ async fn await_report(
     )
 ))]
 #[put("/api/v1/clusters/{name}/report")]
-async fn put_report(
+pub(super) async fn put_report(
     node: web::Data<Node>,
     request: HttpRequest,
     name: web::Path<String>,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let name = permitted(&request, &name)?;
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
-    let _memory = node.oci.memory_for(body.len() * COMPARE_MEMORY).await?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
+    let _parsed = node.oci.memory_for(body.len() * COMPARE_MEMORY).await?;
     let Object::<ClusterReport>(report) = blocking_http(move || serde_json::from_slice(&body).map_err(refused)).await?;
     let receipt = node.maintenance.reporters().receive(&name, report).await?;
     Ok(at_revision(node.consensus.applied_index(), Freshness::Current, &receipt))
@@ -102,5 +93,5 @@ fn permitted(request: &HttpRequest, name: &str) -> Result<DocumentName, HttpErro
         "{} may not report for {name}; check --cluster, or let an administrator add it to `clusters` in the access rule",
         client.name()
     );
-    Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message))
+    Err(HttpError::forbidden(message))
 }

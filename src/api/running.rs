@@ -9,7 +9,6 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::documents::{documents_in, refused};
-use super::routes::Routes;
 use crate::admission::workloads::StoppedImage;
 #[cfg(test)]
 use crate::admission::workloads::{Exposure, RunningImages};
@@ -17,7 +16,6 @@ use crate::documents::Document;
 use crate::documents::access::Permission;
 use crate::documents::image_reference::{ImageReference, without_scheme};
 use crate::documents::policy::Policy;
-use crate::http::body::read_body;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
 use crate::http::revision::at_revision;
@@ -28,11 +26,6 @@ use crate::values::registry_host::registry_of;
 
 /// The maximum size of a request to fetch an image, in bytes.
 const FETCH_MAX: u64 = 64 << 10;
-
-/// Registers the routes.
-pub(crate) fn configure(routes: &mut impl Routes) {
-    routes.service(list_running).service(search_running).service(fetch_running).service(preview_documents);
-}
 
 /// An image to store.
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,7 +61,7 @@ pub(crate) struct StoppedImages {
     responses((status = 200, body = RunningImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[get("/api/v1/running")]
-async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let mirrored = query_all(&request, "mirrored").iter().map(|host| registry_of(host)).collect::<Result<Vec<_>, _>>();
     let mirrored = mirrored.map_err(|invalid| refused(format_args!("mirrored: {invalid}")))?;
     let freshness = node.catch_up().await?;
@@ -88,7 +81,7 @@ async fn list_running(node: web::Data<Node>, request: HttpRequest) -> Result<Htt
     responses((status = 200, body = Exposure), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[get("/api/v1/running/search")]
-async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+pub(super) async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let question = match (query(&request, "cve"), query(&request, "package"), query(&request, "severity")) {
         (None, None, Some(word)) => {
             Question::severity(&word).map_err(|reason| refused(format_args!("severity: {reason}")))?
@@ -116,13 +109,12 @@ async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<H
     responses((status = 204, description = "Stored, as far as quotas allow"), (status = 429, body = Object, description = "The upstream limits pulls")),
 ))]
 #[post("/api/v1/running/fetch")]
-async fn fetch_running(
+pub(super) async fn fetch_running(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, FETCH_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, FETCH_MAX).await?;
     let Object(WantedImage { image, digests }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"image\": NAME}}: {error}")))?;
     let image =
@@ -139,7 +131,7 @@ async fn fetch_running(
     responses((status = 200, body = StoppedImages), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
 #[post("/api/v1/running/preview")]
-async fn preview_documents(
+pub(super) async fn preview_documents(
     node: web::Data<Node>,
     request: HttpRequest,
     payload: web::Payload,

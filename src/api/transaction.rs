@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use actix_web::http::StatusCode;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
 use flotilla_raft::command::{ImportedTag, RestoreAction};
 use flotilla_raft::json::{Object, objects};
@@ -10,13 +9,13 @@ use flotilla_raft::{Command, Condition, Refusal, TagChange, actor};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
+use super::documents::refused;
 use super::image_names::denied;
 use super::propose;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::cache::RESTORING_ACTOR;
 use crate::documents::access::Permission;
-use crate::http::body::read_body;
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
@@ -108,14 +107,12 @@ pub(super) async fn transact(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, BODY_MAX, node.config.body_timeout, &mut memory).await?;
-    let Object(transaction): Object<Transaction> =
-        serde_json::from_slice(&body).map_err(|error| refused(error.to_string()))?;
+    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
+    let Object(transaction): Object<Transaction> = serde_json::from_slice(&body).map_err(refused)?;
     let Transaction { changes, dry_run } = transaction;
     let originals = Vec::from_iter(changes.iter().filter_map(|change| change.original));
     if !originals.is_empty() && changes.iter().any(|change| change.original.is_none() || change.digest.is_none()) {
-        return Err(refused("if one change has `original`, all need it, and a digest".to_owned()));
+        return Err(refused("if one change has `original`, all need it, and a digest"));
     }
     let changed = change_in_order(&node, &request, checked(changes)?, originals, dry_run).await?;
     Ok(at_revision(changed.revision, Freshness::Current, &changed))
@@ -157,7 +154,7 @@ async fn change_in_order(
             operations.swap(0, number);
             notes.set(operations);
             let message = client.refusal(needed, Some(repository));
-            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message).in_change(number as u32));
+            return Err(HttpError::forbidden(message).in_change(number as u32));
         }
         if digest.is_some() && restore.is_none() {
             node.fetcher.check_push(repository).map_err(|error| error.in_change(number as u32))?;
@@ -266,11 +263,7 @@ impl Change {
 }
 
 fn odd_condition() -> HttpError {
-    refused("use either if_match with \"*\" or a digest in double quotes, or if_none_match with \"*\"".into())
-}
-
-fn refused(message: String) -> HttpError {
-    HttpError::bad_request(Code::Unsupported, message)
+    refused("use either if_match with \"*\" or a digest in double quotes, or if_none_match with \"*\"")
 }
 
 #[cfg(test)]

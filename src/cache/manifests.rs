@@ -14,7 +14,7 @@ use super::age::AgeKey;
 use super::single_flight::RunningOnce;
 use super::{COMPARED_WITHIN, Cached, Fetcher, RETRY_EVERY};
 use crate::cache::client::{Fault, RemoteError, RemoteManifest};
-use crate::http::error::{Code, HttpError};
+use crate::http::error::HttpError;
 use crate::http::{DOCKER_CONTENT_DIGEST, checked};
 use crate::process::blocking::blocking;
 use crate::registry::image::{Manifest, is_index};
@@ -35,7 +35,6 @@ pub(super) struct Fetched {
     pub(super) warning: Option<String>,
     pub(super) unkept: Option<Unkept>,
     /// The digest of the manifest, if it is blocked and not here.
-    #[serde(default)]
     pub(super) blocked: Option<Digest>,
     /// Whether the upstream has a new version that this cluster refuses.
     #[serde(default)]
@@ -49,13 +48,7 @@ impl Fetched {
     /// A tag that could not be compared with the one of the upstream.
     fn stale(reason: &RemoteError) -> Self {
         let warning = Some(format!("{reason}; this tag may be out of date"));
-        Self {
-            warning,
-            unkept: None,
-            blocked: None,
-            is_refused: reason.is_conflict(),
-            is_of_node: reason.fault() == Fault::Node,
-        }
+        Self { warning, is_refused: reason.is_conflict(), is_of_node: reason.fault() == Fault::Node, ..Self::default() }
     }
 }
 
@@ -421,7 +414,7 @@ impl Fetcher {
                 || !self.make_room(&cached.repository, &digest, size).await?
             {
                 let message = format!("a quota leaves no room for it in {}", cached.repository);
-                return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+                return Err(HttpError::forbidden(message));
             }
             let media_type = media_type.clone();
             let body = body.clone().into();

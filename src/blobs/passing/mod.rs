@@ -82,7 +82,7 @@ impl Blobs {
     /// The part with the first byte of `range`, in a blob of `size` bytes. Starts to fetch it if necessary. `None` if
     /// this node cannot take another part now.
     fn passing_part(&self, digest: Digest, size: u64, range: &Range<u64>) -> Option<Arc<PassingPart>> {
-        let passing = self.passing();
+        let passing = &self.inner.passing;
         let mut all = passing.parts.lock();
         let parts = all.entry(digest).or_default();
         let mut earliest = range.start - range.start % UNIT;
@@ -98,7 +98,7 @@ impl Blobs {
             }
         }
 
-        let budget = self.disk().passing_budget();
+        let budget = self.disk().passing().budget();
         // The parts for one reader take at most half of the budget.
         let length_max = PART_MAX.min(budget / (2 * PARTS_AT_ONCE) / UNIT * UNIT);
         if length_max == 0 || passing.unwritten_bytes.load(Ordering::Relaxed) > UNWRITTEN_MAX / 2 {
@@ -108,7 +108,7 @@ impl Blobs {
         let end = part_end(range, size, length_max).min(next);
         let length = end - earliest;
         // Parts that displace each other before they are read would have to be fetched again.
-        let displaces_others = self.disk().passing_bytes() + length > budget;
+        let displaces_others = self.disk().passing().bytes() + length > budget;
         let needed = (passing.bytes_in_use.load(Ordering::Relaxed) + length) * PARTS_AT_ONCE;
         if displaces_others && needed > budget {
             return None;
@@ -123,13 +123,13 @@ impl Blobs {
 
     /// Deletes the passing copy of a blob, if there is one. Does blocking I/O.
     pub(crate) fn delete_passing_copy(&self, digest: &Digest) {
-        let parts = self.passing().parts.lock().remove(digest);
+        let parts = self.inner.passing.parts.lock().remove(digest);
         parts.iter().flat_map(BTreeMap::values).for_each(|part| part.delete(self.disk()));
     }
 
     /// Deletes the passing copies of blobs that no longer exist. Does blocking I/O.
     pub(crate) fn delete_unknown_passing_copies(&self) -> Result<(), StorageError> {
-        let digests: Vec<Digest> = self.passing().parts.lock().keys().copied().collect();
+        let digests: Vec<Digest> = self.inner.passing.parts.lock().keys().copied().collect();
         for digest in digests {
             if self.consensus().registry().file_blob(&digest)?.is_none() {
                 self.delete_passing_copy(&digest);
@@ -140,9 +140,9 @@ impl Blobs {
 
     /// Deletes parts that are old, or whose space another program has claimed. Does blocking I/O.
     pub(crate) fn trim_passing_copies(&self) -> Result<(), StorageError> {
-        self.disk().forget_vanished_passing();
+        self.disk().passing().forget_vanished();
         let mut outdated = Vec::new();
-        self.passing().parts.lock().retain(|_, parts| {
+        self.inner.passing.parts.lock().retain(|_, parts| {
             outdated.extend(parts.extract_if(.., |_, part| part.is_void() || part.created.elapsed() > KEPT_FOR));
             !parts.is_empty()
         });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_raft::network::Dialer;
-use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tasks, recovery};
+use flotilla_raft::{Consensus, NodeRecord, Registry, RepositoryName, Tasks, named_enum, recovery};
 use flotilla_storage::{BlobStore, Digest, StorageError, data_dir, durable_file};
 
 use crate::peers::node_id;
@@ -27,21 +27,18 @@ const QUORUM_WITHIN: Duration = Duration::from_secs(10);
 /// How often to check whether a request still makes sense.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How many rows are read at a time.
-const PAGE: usize = 1000;
-
-/// A change of a node's own data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StartRequest {
-    /// Form a new cluster from this data.
-    Recover,
-    /// Delete everything except blobs, to join a cluster as a new node.
-    Rebuild,
+named_enum! {
+    /// A change of a node's own data.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum StartRequest {
+        /// Form a new cluster from this data.
+        Recover = "recover",
+        /// Delete everything except blobs, to join a cluster as a new node.
+        Rebuild = "rebuild",
+    }
 }
 
 impl StartRequest {
-    const ALL: [(Self, &'static str); 2] = [(Self::Recover, "recover"), (Self::Rebuild, "rebuild")];
-
     /// Has the node do this at its next start. Does blocking I/O.
     pub(crate) fn request(self, dir: &Path) -> anyhow::Result<()> {
         self.write(dir, "")
@@ -53,7 +50,7 @@ impl StartRequest {
     }
 
     fn write(self, dir: &Path, suffix: &str) -> anyhow::Result<()> {
-        let (_, name) = Self::ALL.into_iter().find(|(task, _)| *task == self).context("a known task")?;
+        let name = self.name();
         Ok(durable_file::write_atomically(&dir.join(FILE), format!("{name}{suffix}\n").as_bytes())?)
     }
 
@@ -76,8 +73,8 @@ impl StartRequest {
             return Ok(None);
         }
         let name = begun.unwrap_or(text.trim_end());
-        let found = Self::ALL.into_iter().find(|(_, known)| *known == name);
-        found.map(|(task, _)| Some(task)).with_context(|| format!("{} names no known task", path.display()))
+        let found = Self::ALL.into_iter().find(|task| task.name() == name);
+        found.map(Some).with_context(|| format!("{} names no known task", path.display()))
     }
 }
 
@@ -178,31 +175,15 @@ pub(crate) fn rebuild_if_requested(
 /// Logs each tag whose image is not complete on this disk. Returns their number.
 fn report_lost(registry: &Registry, disk: &BlobStore) -> Result<u64, StorageError> {
     let mut missing = HashSet::new();
-    each_file(registry, &mut |digest| {
+    for blob in registry.walk_file_blobs() {
+        let (digest, _) = blob?;
         if disk.size(&digest)?.is_none() {
             missing.insert(digest);
         }
-        Ok(())
-    })?;
+    }
     incomplete_images(registry, &missing, &mut |image, digest| {
         tracing::error!(image, %digest, "this node lacks a part of an image");
     })
-}
-
-/// Visits all digests that the nodes of the cluster store as files.
-pub(crate) fn each_file(
-    registry: &Registry,
-    visit: &mut dyn FnMut(Digest) -> Result<(), StorageError>,
-) -> Result<(), StorageError> {
-    let mut after = None;
-    loop {
-        let page = registry.file_blobs(after.as_ref(), PAGE)?;
-        page.blobs.into_iter().try_for_each(|(digest, _)| visit(digest))?;
-        after = page.next;
-        if after.is_none() {
-            return Ok(());
-        }
-    }
 }
 
 /// Reports each tag whose image needs one of the missing digests, with that digest, and each such manifest without a tag.

@@ -3,45 +3,35 @@
 
 use std::time::Duration;
 
+use flotilla_raft::named_enum;
 use registry_client::Outcome;
 
 use super::failover::Trouble;
 use super::report::{Latency, LongestGap, MAX_EXAMPLES, Operations, TroubleSeen, millis};
 
-/// The kinds of operations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OperationKind {
-    Push,
-    PullByTag,
-    PullByDigest,
-    List,
-    MoveTag,
-    ReadTag,
+named_enum! {
+    /// The kinds of operations.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) enum OperationKind {
+        Push = "push",
+        PullByTag = "pull by tag",
+        PullByDigest = "pull by digest",
+        List = "list tags",
+        MoveTag = "move a tag",
+        ReadTag = "read that tag",
+    }
 }
 
 impl OperationKind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Push, Self::PullByTag, Self::PullByDigest, Self::List, Self::MoveTag, Self::ReadTag];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Push => "push",
-            Self::PullByTag => "pull by tag",
-            Self::PullByDigest => "pull by digest",
-            Self::List => "list tags",
-            Self::MoveTag => "move a tag",
-            Self::ReadTag => "read that tag",
-        }
-    }
-
     pub(crate) fn is_pull(self) -> bool {
         matches!(self, Self::PullByTag | Self::PullByDigest)
     }
 }
 
 /// The phases of a drill. The first one is not measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
+    #[default]
     WarmUp,
     Before,
     During,
@@ -56,13 +46,14 @@ pub(crate) struct Begun {
 }
 
 /// All measurements. Times are measured from the start of the drill.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Figures {
     phase: Phase,
     tallies: [OperationTally; OperationKind::ALL.len()],
     push_gap: GapWatch,
     pull_gap: GapWatch,
-    troubles: Vec<TroubleSeen>,
+    /// The first operations that did not succeed.
+    pub(crate) troubles: Vec<TroubleSeen>,
     calm: Calm,
 }
 
@@ -88,17 +79,6 @@ struct Calm {
 }
 
 impl Figures {
-    pub(crate) fn new() -> Self {
-        Self {
-            phase: Phase::WarmUp,
-            tallies: Default::default(),
-            push_gap: GapWatch::default(),
-            pull_gap: GapWatch::default(),
-            troubles: Vec::new(),
-            calm: Calm::default(),
-        }
-    }
-
     /// Starts the next phase. Measuring starts with [`Phase::Before`].
     pub(crate) fn enter(&mut self, phase: Phase, now: Duration) {
         if phase == Phase::Before {
@@ -181,11 +161,6 @@ impl Figures {
     /// The results for each kind of operation, for the report.
     pub(crate) fn operations(&self) -> Vec<Operations> {
         OperationKind::ALL.into_iter().map(|kind| self.tallies[kind as usize].shown(kind)).collect()
-    }
-
-    /// The first operations that did not succeed.
-    pub(crate) fn troubles(&self) -> Vec<TroubleSeen> {
-        self.troubles.clone()
     }
 
     fn gap_of(&mut self, kind: OperationKind) -> Option<&mut GapWatch> {
@@ -289,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_longest_gap_counts_from_the_opening_to_the_close() {
-        let mut figures = Figures::new();
+        let mut figures = Figures::default();
         pushed(&mut figures, &[50]);
         figures.enter(Phase::Before, at(100));
         pushed(&mut figures, &[400, 500, 600]);
@@ -316,7 +291,7 @@ mod tests {
 
     #[test]
     fn percentiles_are_those_of_the_phase() {
-        let mut figures = Figures::new();
+        let mut figures = Figures::default();
         for (phase, ms, count) in [(Phase::Before, 10, 98), (Phase::Before, 90, 2), (Phase::During, 2_000, 1)] {
             figures.enter(phase, at(0));
             for _ in 0..count {
@@ -338,7 +313,7 @@ mod tests {
 
     #[test]
     fn trouble_is_counted_by_its_outcome_and_ends_the_calm() {
-        let mut figures = Figures::new();
+        let mut figures = Figures::default();
         pushed(&mut figures, &[20]);
         let pull = figures.begin(at(20));
         figures.end(OperationKind::PullByTag, pull, Ok(()), at(30));
@@ -354,6 +329,6 @@ mod tests {
         assert_eq!(figures.count(OperationKind::is_pull), (0, 2));
         let pulls = &figures.operations()[2];
         assert_eq!((pulls.ok, pulls.failed, pulls.unknown), (0, 1, 1));
-        assert_eq!(figures.troubles().len(), 2);
+        assert_eq!(figures.troubles.len(), 2);
     }
 }

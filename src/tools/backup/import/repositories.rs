@@ -13,7 +13,7 @@ use super::present::Present;
 use super::provider::Provider;
 use super::source::{ImportSource, WantedImage, name_of};
 use super::window::PUSHES;
-use crate::terminal::progress::ProgressBar;
+use crate::process::progress::ProgressBar;
 use crate::tools::backup::inventory::ImageKey;
 use crate::tools::backup::layout::{Descriptor, Destination};
 use crate::tools::backup::missing::Missing;
