@@ -25,11 +25,12 @@ use crate::api::status::ClusterStatus;
 use crate::client::api::{self, NoAnswer, Node};
 use crate::client::documents::{reviving, tell_warnings, text_at, texts_at};
 use crate::documents::account::is_account;
-use crate::documents::source::{DocumentSource, has_source, is_empty_list, listed, source_in, without_source};
+use crate::documents::source::{DocumentSource, has_source, is_empty_list, source_in, without_source};
 use crate::documents::{Document, combined, files, join, parse_stored, removals};
 use crate::events::hooks::receiver_warnings;
 use crate::terminal::output::{complain, say, say_lines};
 use crate::terminal::{confirm, input};
+use crate::values::text::first_of;
 use checkout::FilesPlace;
 
 /// The most documents that one line names.
@@ -355,7 +356,7 @@ impl Apply {
             planned.iter().for_each(tell_warnings);
             if !pending.is_empty() {
                 let names = Vec::from_iter(pending.into_iter().map(|change| change.name));
-                say(format_args!("NOT applied: {}", listed(&names, LISTED_MAX)));
+                say(format_args!("NOT applied: {}", first_of(&names, LISTED_MAX)));
             }
             complain("note: nothing was applied, because of --dry-run");
             return self.format.report(&json!({ "changes": [] }));
@@ -493,7 +494,7 @@ impl Apply {
             complain(format_args!(
                 "note: without --prune, nothing is deleted. Applied together with these files, but not among them: {}. \
                  If you have removed one on purpose, use `flotilla delete KIND/NAME`",
-                listed(&kept, LISTED_MAX)
+                first_of(&kept, LISTED_MAX)
             ));
         }
     }

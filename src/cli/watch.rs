@@ -1,6 +1,5 @@
 //! `flotilla watch`: prints every change to tags and manifests as it happens.
 
-
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

@@ -8,9 +8,8 @@ use flotilla_raft::{DocumentName, Registry};
 use flotilla_storage::StorageError;
 
 use super::Document;
-use super::source::{
-    CHART_SOURCE, SyncWarning, has_source, listed, original, source_in, text_in_force, without_source,
-};
+use super::source::{CHART_SOURCE, SyncWarning, has_source, original, source_in, text_in_force, without_source};
+use crate::values::text::first_of;
 
 /// The most documents that a warning names, and the most sources that get one.
 const LEFT_MAX: usize = 20;
@@ -103,7 +102,7 @@ fn not_deleted(former: Option<&str>, names: &[DocumentName]) -> String {
     format!(
         "this run does NOT delete what else {origin}: {}. If you have removed one of these from Git, and no other \
          pipeline declares it, delete it by hand, as in `flotilla delete {example}`",
-        listed(names, LEFT_MAX)
+        first_of(names, LEFT_MAX)
     )
 }
 

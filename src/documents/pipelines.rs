@@ -11,9 +11,10 @@ use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
 use super::ChangeError;
-use super::source::{CHART_SOURCE, SOURCE_COMMENT, SyncPlan, has_source, listed, source_in, text_in_force};
+use super::source::{CHART_SOURCE, SOURCE_COMMENT, SyncPlan, has_source, source_in, text_in_force};
 use super::{DOCUMENT_MAX, Document};
 use crate::values::escape;
+use crate::values::text::first_of;
 
 /// The most documents that a refusal names.
 const NAMED_MAX: usize = 5;
@@ -156,7 +157,7 @@ impl PipelineRun<'_> {
         is_copy: impl Fn(&DocumentName) -> bool,
     ) -> Result<Option<String>, StorageError> {
         let source = self.source;
-        let deleted = listed(&plan.deleted, NAMED_MAX);
+        let deleted = first_of(&plan.deleted, NAMED_MAX);
         let mut is_in_doubt = false;
         for name in &plan.deleted {
             let recorded = self.recorded(registry, name)?;
@@ -199,7 +200,7 @@ impl PipelineRun<'_> {
             return Ok(Some(format!(
                 "this would add {} and delete {deleted}, and nothing shows that the earlier runs of the source {source} \
                  came from the same place{hint}",
-                listed(&added, NAMED_MAX)
+                first_of(&added, NAMED_MAX)
             )));
         }
         Ok(plan.deleted.iter().find(|name| is_default(name)).map(|name| {

@@ -112,15 +112,6 @@ pub(crate) fn name_without_login(name: &str) -> String {
     }
 }
 
-/// The first `max` names, and how many more there are.
-pub(crate) fn listed(names: &[DocumentName], max: usize) -> String {
-    let first = Vec::from_iter(names.iter().take(max).map(DocumentName::as_str)).join(", ");
-    match names.len().saturating_sub(max) {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
-}
-
 /// The declared accounts that take a password or token over from one that is deleted. Does blocking I/O.
 fn renamed(registry: &Registry, plan: &SyncPlan) -> Result<BTreeSet<DocumentName>, StorageError> {
     let mut freed = BTreeSet::new();

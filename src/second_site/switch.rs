@@ -18,8 +18,8 @@ use super::protocol::{PRIMARY_HAS_STOPPED, SiteInfo};
 use super::status::{FollowStatus, SiteSwitch};
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 use crate::documents::follow::Follow;
-use crate::documents::source::listed;
 use crate::http::error::{Code, HttpError, blocking_http};
+use crate::values::text::first_of;
 
 /// How long a take-over waits for the other site to report the number of its lead.
 const NUMBER_WITHIN: Duration = Duration::from_secs(2);
@@ -428,7 +428,7 @@ async fn check_level(here: &Offer, other: &SiteInfo) -> Result<(), HttpError> {
     Err(HttpError::conflict(format!(
         "the other site is too old for {}: upgrade it, and run \
          `flotilla cluster upgrade` there",
-        listed(&too_new, NAMED_DOCUMENTS_MAX)
+        first_of(&too_new, NAMED_DOCUMENTS_MAX)
     )))
 }
 
