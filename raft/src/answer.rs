@@ -206,7 +206,7 @@ pub enum Refusal {
     /// The command conflicts with the state of a `follow` document. From level 7 on.
     #[error("{0}")]
     FollowConflict(String),
-    /// The change would bring back a password or token that has ended, would give a token to a second robot, or does
+    /// The change would bring back a password or token that has been revoked, would give a token to a second robot, or does
     /// not say which secrets its accounts have. The proposing node prevents this, unless another change or an upgrade
     /// comes in between. From level 8 on.
     #[error("passwords or tokens have changed in the meantime: try again")]

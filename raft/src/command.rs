@@ -262,8 +262,8 @@ pub enum Command {
     Follow(Box<FollowCommand>),
     /// Records the secrets in the documents of earlier levels, and in their history. From level 8 on.
     AdoptAccounts {
-        /// A part of the records of ended secrets.
-        ended: RevocationRecords,
+        /// A part of the records of revoked secrets.
+        revocations: RevocationRecords,
         /// The secrets of all accounts. Only the last command has them.
         held: Option<Vec<HeldSecrets>>,
     },
@@ -283,7 +283,7 @@ pub enum Command {
         retention_revision: u64,
     },
     /// Changes what is known about the sites that follow this one. From level 8 on.
-    ChangeFollowers(Box<ReplicasAction>),
+    ChangeReplicas(Box<ReplicasAction>),
     /// Names all members that the cluster is meant to do without, and drains them at once. From level 8 on.
     SetSurplus(Vec<NodeId>),
     /// Records the digest of the declared documents that were applied last. From level 8 on.
@@ -526,7 +526,7 @@ impl Command {
             Self::ChangeAccounts(_) => "change-accounts",
             Self::RollBackTag(_) => "roll-back-tag",
             Self::DeleteUnneededManifest { .. } => "delete-unneeded-manifest",
-            Self::ChangeFollowers(_) => "change-followers",
+            Self::ChangeReplicas(_) => "change-followers",
             Self::SetSurplus(_) => "set-surplus",
             Self::RecordDeclared(_) => "record-declared",
             Self::ChangeClock(_) => "change-clock",
@@ -580,7 +580,7 @@ impl Command {
             | Self::ChangeReport { .. }
             | Self::RequestReports { .. }
             | Self::Follow { .. }
-            | Self::ChangeFollowers { .. }
+            | Self::ChangeReplicas { .. }
             | Self::SetSurplus { .. }
             | Self::RecordDeclared { .. }
             | Self::ChangeClock { .. }
@@ -619,7 +619,7 @@ impl Command {
                 }
                 _ => 0,
             },
-            Self::ChangeFollowers(action) => match &**action {
+            Self::ChangeReplicas(action) => match &**action {
                 ReplicasAction::Report { added, removed, .. } => (added.len() + removed.len()) * TAG_CHANGE_BYTES,
                 ReplicasAction::Forget(_) | ReplicasAction::Ask | ReplicasAction::SetUnsure { .. } => 0,
             },
@@ -632,7 +632,9 @@ impl Command {
             | Self::ChangeRetention { changes, .. }
             | Self::ChangeBlocks { changes, .. } => documents_bytes(changes, &[]),
             Self::ChangeDelegated { changes, space, .. } => documents_bytes(changes, &space.retained),
-            Self::AdoptAccounts { ended, held } => accounts::secrets_bytes(held.as_deref().unwrap_or_default(), ended),
+            Self::AdoptAccounts { revocations, held } => {
+                accounts::secrets_bytes(held.as_deref().unwrap_or_default(), revocations)
+            }
             Self::ChangeAccounts(change) => change.bulk_bytes(),
             Self::ChangeAsOwner(owners) => owners.change.bulk_bytes(),
             Self::RecordPulls(pulls) => pulls.len() * PULLED_BYTES,
@@ -727,7 +729,7 @@ impl Command {
             | Self::UndoIfUnchanged(..)
             | Self::UndoAsOwner(_)
             | Self::ChangeReport(_)
-            | Self::ChangeFollowers(_)
+            | Self::ChangeReplicas(_)
             | Self::SetSurplus(_)
             | Self::RecordDeclared(_)
             | Self::RecordSighting { .. }

@@ -59,7 +59,7 @@ pub(crate) const UNDO: u32 = 7;
 /// A cluster can follow another one. Pushing a tag again is recorded among the changes.
 pub(crate) const FOLLOWS: u32 = 7;
 
-/// Revocations, and the hashes of passwords and tokens that have ended, are rows of the state.
+/// Revocations, and the hashes of passwords and tokens that have been revoked, are rows of the state.
 pub(crate) const REVOKED_SECRETS: u32 = 8;
 
 /// The state records up to which revision it has forgotten versions of blocks, so that a hook can report the events

@@ -3,7 +3,7 @@
 //! When an entry that collects a file is applied, the file is marked for deletion. It is deleted a little later. A
 //! node's claim to have a file is a promise, which includes the index that the node has applied. If that index is from
 //! before the collection, apply refuses the promise. If it is from after the collection, the promise must hold, so
-//! making it removes the mark. To make a promise, a caller first asks here and then checks the disk.
+//! making it removes the flag. To make a promise, a caller first asks here and then checks the disk.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl Promises {
     /// writing the file.
     pub fn promise(&self, digest: &Digest) -> u64 {
         let mut inner = self.inner.lock();
-        // The marks and `applied` change under the same lock, so a mark is never from an entry after `applied`.
+        // The flags and `applied` change under the same lock, so a flag is never from an entry after `applied`.
         inner.keep(digest);
         inner.applied
     }

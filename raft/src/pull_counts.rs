@@ -32,7 +32,7 @@ pub enum PullReport {
         manifests: Vec<RequestedManifest>,
     },
     /// The totals of a site that follows this one. Only their increase is added, so they may be repeated.
-    Follower {
+    Replica {
         /// The id of the replica's cluster.
         cluster: Uuid,
         /// The totals, oldest first.
@@ -111,7 +111,7 @@ pub struct PullCounts {
     /// The days with pulls, oldest first. Old days are dropped with the next pull.
     days: Vec<PullDay>,
     /// The last total that each replica has reported.
-    followers: Vec<ReplicaTotal>,
+    replicas: Vec<ReplicaTotal>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,19 +176,19 @@ impl PullCounts {
             return None;
         }
         let time_ms = total.time_ms.min(now_ms);
-        let known = self.followers.iter().position(|known| known.cluster == reported.cluster);
-        let added = match known.map(|position| self.followers[position]) {
+        let known = self.replicas.iter().position(|known| known.cluster == reported.cluster);
+        let added = match known.map(|position| self.replicas[position]) {
             Some(last) if (reported.day, reported.pulls) <= (last.day, last.pulls) => return None,
             Some(last) if reported.day == last.day => reported.pulls - last.pulls,
             _ => reported.pulls,
         };
 
-        self.followers.retain(|other| other.cluster != reported.cluster && is_counted(other.day, now_ms));
-        if self.followers.len() >= COUNTED_REPLICAS_MAX {
+        self.replicas.retain(|other| other.cluster != reported.cluster && is_counted(other.day, now_ms));
+        if self.replicas.len() >= COUNTED_REPLICAS_MAX {
             // Without its total, a repeated report could not be recognized.
             return None;
         }
-        self.followers.push(reported);
+        self.replicas.push(reported);
         self.add_pulls(time_ms, added);
         Some(added)
     }
@@ -196,7 +196,7 @@ impl PullCounts {
     /// The totals for the site that this one follows, from the day of `since_ms` on, as [`DailyPulls::time_ms`] and
     /// [`DailyPulls::pulls`]. If that site has followed this one, its own pulls must not return to it.
     pub fn totals_for(&self, source: Uuid, since_ms: u64) -> Vec<(u64, u32)> {
-        let has_followed = self.followers.iter().any(|known| known.cluster == short_id(source));
+        let has_followed = self.replicas.iter().any(|known| known.cluster == short_id(source));
         let mut totals = Vec::new();
         for one in self.days.iter().filter(|one| one.day >= since_ms / DAY_MS) {
             let pulls = if has_followed { one.requests.pulls() } else { one.pulls() };
@@ -212,7 +212,7 @@ impl PullCounts {
     pub(crate) fn limit_to(&mut self, now_ms: u64) {
         let today = now_ms / DAY_MS;
         self.last_ms = self.last_ms.min(now_ms);
-        self.followers.retain(|known| known.day <= today);
+        self.replicas.retain(|known| known.day <= today);
         let later = self.days.split_off(self.days.partition_point(|one| one.day <= today));
         for one in later {
             self.add_requests(now_ms, one.requests);

@@ -65,7 +65,7 @@ fn is_bookkeeping(command: &Command) -> bool {
             | Command::EndSession { .. }
             | Command::MoveCursor { .. }
             | Command::ChangeReport(_)
-            | Command::ChangeFollowers(_)
+            | Command::ChangeReplicas(_)
             | Command::RequestReports
     )
 }

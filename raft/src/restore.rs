@@ -34,7 +34,7 @@ pub enum RestoreStage {
     None,
     /// The cluster was founded to be restored, and no import has begun.
     Awaited,
-    /// The import names its repositories, and loads ended secrets, blocks, roles and documents.
+    /// The import names its repositories, and loads revoked secrets, blocks, roles and documents.
     Documents,
     /// The import copies the pending repositories.
     Images,

@@ -1,6 +1,6 @@
 //! The types that commands and rows use to follow another site (docs/adr/0027 and 0030). Encoded by position.
 //!
-//! A *replica* is a site that copies repositories from another site, its *source*. Neither word refers to a Raft role
+//! A *replica* is a site that copies repositories from another site, its *primary*. Neither word refers to a Raft role
 //! here. Each `follow` document has a [`FollowRecord`], which holds its [`FollowRole`] and its progress.
 
 mod lead;
@@ -68,7 +68,7 @@ impl FollowScope {
 
 /// A revision of the primary, with the time of the last change up to that revision.
 ///
-/// The time exposes a source whose disks were restored: such a source reaches the same revision with other changes.
+/// The time exposes a primary whose disks were restored: such a primary reaches the same revision with other changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryPosition {
     /// The revision at the primary.
@@ -154,7 +154,7 @@ pub struct FollowRecord {
     /// The time of the revision `since`, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// The id of the other cluster; `None` until it is known.
-    pub source: Option<Uuid>,
+    pub primary: Option<Uuid>,
     /// The last position of the primary at which the tags here equalled the primary's; `None` if there is none, as
     /// during a comparison or after a hand-over.
     pub position: Option<PrimaryPosition>,
@@ -200,7 +200,7 @@ impl FollowRecord {
             role,
             since: 0,
             since_ms: 0,
-            source: None,
+            primary: None,
             position: None,
             is_exact: false,
             may_delete: false,
@@ -267,7 +267,7 @@ pub struct Standing {
     pub copies_accounts: bool,
     /// All paths that have been caches at the primary since this site began to follow. The repositories below these
     /// paths have not been compared.
-    pub source_caches: FollowScope,
+    pub primary_caches: FollowScope,
     /// The latest point in the history of the primary from which anything here may have been copied.
     pub known: Option<HistoryMark>,
     /// The names of the Kubernetes clusters that report to the primary.
@@ -276,7 +276,7 @@ pub struct Standing {
     pub is_other_older: bool,
     /// Whether this site took pushes until its first comparison was accepted without a person.
     pub has_own_images: bool,
-    /// A repository of the source that is not copied, because it is a cache here.
+    /// A repository of the primary that is not copied, because it is a cache here.
     pub left_out: Option<RepositoryName>,
 }
 
@@ -290,7 +290,7 @@ pub struct SavedRole {
     /// The latest lead that the site knew of.
     pub lead: Lead,
     /// The id of the other cluster.
-    pub source: Option<Uuid>,
+    pub primary: Option<Uuid>,
     /// The names of the Kubernetes clusters that reported to the primary.
     pub clusters: Vec<String>,
 }

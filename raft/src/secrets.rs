@@ -1,4 +1,4 @@
-//! The passwords and tokens of accounts, and the rule for them: a secret that has ended does not come back, and a token
+//! The passwords and tokens of accounts, and the rule for them: a secret that has been revoked does not come back, and a token
 //! belongs to one robot (invariant I41, docs/adr/0028).
 //!
 //! The state machine enforces [`objections`]. The proposing node calls the same function first, to leave out what would
@@ -30,7 +30,7 @@ impl Fingerprint {
     /// The entry that is recorded when the secret ends or is revived, after `earlier` such changes. The first entry is
     /// the fingerprint itself.
     ///
-    /// Records only grow, so two sites can merge them in any order: a secret has ended if the number of its entries is
+    /// Records only grow, so two sites can merge them in any order: a secret has been revoked if the number of its entries is
     /// odd.
     pub fn entry(self, earlier: u64) -> Self {
         let entry = u64::from_be_bytes(self.0) ^ earlier.wrapping_mul(ENTRY_MULTIPLIER);
@@ -73,7 +73,7 @@ pub struct HeldSecrets {
     pub secrets: Vec<AccountSecret>,
 }
 
-/// The ended secrets and the last revocation of one account. Records can be merged in any order: the result has the
+/// The revoked secrets and the last revocation of one account. Records can be merged in any order: the result has the
 /// later time and all fingerprints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevocationRecord {
@@ -90,7 +90,7 @@ pub struct RevocationRecord {
 pub type RevocationRecords = BTreeMap<String, RevocationRecord>;
 
 /// The account under which the fingerprints of a `revocations` document are recorded, since that does not name their
-/// accounts. Such a document also lists secrets that are still valid, so a fingerprint only counts as ended if no
+/// accounts. Such a document also lists secrets that are still valid, so a fingerprint only counts as revoked if no
 /// account has it.
 pub const UNKNOWN_ACCOUNT: &str = "revocations/default";
 
@@ -104,8 +104,8 @@ pub enum AccountOrigin {
     Restored,
     /// The accounts come from another site with release 0.14, and are accepted as they are.
     Copied,
-    /// The accounts come from another site that also reports which secrets have ended. Only that report ends secrets,
-    /// and an ended secret does not work even if an account still has it.
+    /// The accounts come from another site that also reports which secrets have been revoked. Only that report revokes secrets,
+    /// and a revoked secret does not work even if an account still has it.
     Mirrored,
 }
 
@@ -114,7 +114,7 @@ pub enum AccountOrigin {
 pub struct SecretTerms {
     /// Where the accounts come from.
     pub origin: AccountOrigin,
-    /// Whether an administrator has asked to revive ended secrets.
+    /// Whether an administrator has asked to revive revoked secrets.
     pub revives: bool,
 }
 
@@ -125,11 +125,11 @@ pub struct SecretObjection {
     pub account: DocumentName,
     /// The secret.
     pub secret: AccountSecret,
-    /// The robot that has this token; `None` if the secret has ended.
+    /// The robot that has this token; `None` if the secret has been revoked.
     pub owner: Option<DocumentName>,
 }
 
-/// Looks up which accounts have which secrets, and which secrets have ended.
+/// Looks up which accounts have which secrets, and which secrets have been revoked.
 pub trait SecretIndex {
     /// The secrets that an account has now.
     fn held_by(&self, account: &DocumentName) -> Result<Vec<AccountSecret>, StorageError>;
@@ -140,7 +140,7 @@ pub trait SecretIndex {
     /// Whether the record of any account has this entry.
     fn is_recorded(&self, entry: Fingerprint) -> Result<bool, StorageError>;
 
-    /// How often a secret with this fingerprint has ended or was revived.
+    /// How often a secret with this fingerprint has been revoked or was revived.
     fn entry_count(&self, fingerprint: Fingerprint) -> Result<u64, StorageError> {
         let mut count = 0;
         while self.is_recorded(fingerprint.entry(count))? {
@@ -150,13 +150,13 @@ pub trait SecretIndex {
     }
 
     /// Whether any account has lost a secret with this fingerprint, and nobody has revived it.
-    fn has_ended(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
+    fn is_revoked(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
         Ok(self.entry_count(fingerprint)? % 2 == 1)
     }
 
-    /// Whether a secret has ended although this account has it.
+    /// Whether a secret has been revoked although this account has it.
     fn is_revoked_for(&self, account: &DocumentName, secret: AccountSecret) -> Result<bool, StorageError> {
-        Ok(self.has_ended(secret.named)? || (has_tokens(account) && self.has_ended(secret.plain)?))
+        Ok(self.is_revoked(secret.named)? || (has_tokens(account) && self.is_revoked(secret.plain)?))
     }
 }
 
@@ -168,7 +168,7 @@ pub fn has_tokens(account: &DocumentName) -> bool {
     account.kind() == DocumentKind::Robot
 }
 
-/// Whether a change of this document can end a secret or bring one back. From [`crate::level::REVOKED_SECRETS`] on, only
+/// Whether a change of this document can revoke a secret or bring one back. From [`crate::level::REVOKED_SECRETS`] on, only
 /// commands with an [`AccountsChange`](crate::command::AccountsChange) change such a document.
 pub fn affects_secrets(document: &DocumentName) -> bool {
     matches!(
@@ -195,7 +195,7 @@ pub fn objections(
     for HeldSecrets { account, secrets } in accounts {
         let current = index.held_by(account)?;
         for &secret in secrets.iter().filter(|secret| !current.contains(secret)) {
-            if !terms.revives && is_ended(index, account, secret, terms.origin)? {
+            if !terms.revives && was_revoked(index, account, secret, terms.origin)? {
                 found.push(SecretObjection { account: account.clone(), secret, owner: None });
                 continue;
             }
@@ -222,8 +222,8 @@ pub fn objections(
     Ok(found)
 }
 
-/// Whether a secret has ended for an account that does not have it now.
-fn is_ended(
+/// Whether a secret has been revoked for an account that does not have it now.
+fn was_revoked(
     index: &dyn SecretIndex,
     account: &DocumentName,
     secret: AccountSecret,
@@ -233,12 +233,12 @@ fn is_ended(
     if has_tokens(account) {
         // Below level 8, a token is recorded under each name that has declared it. A token that a robot still has may
         // move to such a name.
-        return Ok(index.has_ended(secret.plain)? || (is_unused && index.has_ended(secret.named)?));
+        return Ok(index.is_revoked(secret.plain)? || (is_unused && index.is_revoked(secret.named)?));
     }
-    if index.has_ended(secret.named)? {
+    if index.is_revoked(secret.named)? {
         return Ok(true);
     }
     // Users may share a hash. For other users, the hash only ends when the last user loses it. During a restore, that
     // last user may be in the backup.
-    Ok(origin != AccountOrigin::Restored && is_unused && index.has_ended(secret.plain)?)
+    Ok(origin != AccountOrigin::Restored && is_unused && index.is_revoked(secret.plain)?)
 }

@@ -423,7 +423,7 @@ pub(crate) fn replica_commands() -> Vec<Command> {
     let ReportChange { added, removed, .. } = report_change();
     let report = ReplicasAction::Report { key: "b".into(), follower: follower(), base: 2, added, removed };
     let actions = [report, ReplicasAction::Forget("b".into()), ReplicasAction::Ask];
-    actions.map(|action| Command::ChangeFollowers(Box::new(action))).into()
+    actions.map(|action| Command::ChangeReplicas(Box::new(action))).into()
 }
 
 #[test]
@@ -523,8 +523,8 @@ pub(crate) fn pull_commands() -> Vec<Command> {
     let manifests = vec![RequestedManifest { repository, digest, requests: ManifestRequests { gets: 2, heads: 3 } }];
     vec![
         Command::CountPulls(PullReport::Node { time_ms: 5, manifests }),
-        Command::CountPulls(PullReport::Follower { cluster: Uuid::from_u128(7), totals: vec![daily_pulls()] }),
-        Command::ChangeFollowers(Box::new(ReplicasAction::SetUnsure { key: "b".into(), is_unsure: true })),
+        Command::CountPulls(PullReport::Replica { cluster: Uuid::from_u128(7), totals: vec![daily_pulls()] }),
+        Command::ChangeReplicas(Box::new(ReplicasAction::SetUnsure { key: "b".into(), is_unsure: true })),
     ]
 }
 
@@ -685,7 +685,7 @@ fn rows_for_two_sites_keep_their_form() {
         lead: lead(),
         caches: Some(scope.clone()),
         copies_accounts: true,
-        source_caches: scope.clone(),
+        primary_caches: scope.clone(),
         known: Some(HistoryMark { position: PrimaryPosition { revision: 8, changed_ms: 5 }, era: 7 }),
         clusters: vec!["eu".into()],
         is_other_older: true,

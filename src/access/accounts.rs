@@ -157,7 +157,7 @@ impl Accounts {
         Ok(accounts)
     }
 
-    /// A `disabled` secret has ended although its account has it, because the document is a copy or another site has ended it.
+    /// A `disabled` secret has been revoked although its account has it, because the document is a copy or another site has revoked it.
     fn add_user(&mut self, user: &User, revision: u64, disabled: &BTreeSet<Fingerprint>) {
         self.add(Identity::new(&Actor::User(&user.name).to_string(), user.groups.clone()), revision);
         if !disabled.contains(&user.secret().named) {

@@ -16,7 +16,7 @@ use crate::process::blocking::blocking;
 pub(crate) const RESTORE_KEY_PREFIX: &str = "flotilla-restore-";
 
 impl Access {
-    /// Refuses accounts while the cluster does not know which of their secrets have ended. Call this before the accounts
+    /// Refuses accounts while the cluster does not know which of their secrets have been revoked. Call this before the accounts
     /// are read.
     pub(super) fn check_not_locked(&self) -> Result<(), LoginError> {
         let registry = self.0.consensus.registry();

@@ -274,8 +274,8 @@ fn check_pace(user: &str) -> Result<(), HttpError> {
 
 /// Warns of the sites that may not learn of a revocation soon. Only auditors get their names.
 async fn warnings_of_sites(node: &Node, client: &Client) -> Vec<String> {
-    let warnings = match node.maintenance.followers().statuses().await {
-        Ok(followers) => Vec::from_iter(followers.iter().filter_map(replica_warning)),
+    let warnings = match node.maintenance.replicas().statuses().await {
+        Ok(replicas) => Vec::from_iter(replicas.iter().filter_map(replica_warning)),
         Err(_) => return vec!["cannot tell whether other sites have this change".to_owned()],
     };
     if warnings.is_empty() || client.may(Permission::Audit, None) {

@@ -13,7 +13,7 @@ use crate::http::operations::OperationNotes;
 use crate::http::request::{client, query};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::other_clusters::replicas::FollowerStatus;
+use crate::registry::other_clusters::replicas::ReplicaStatus;
 #[cfg(test)]
 use crate::second_site::saved::SiteRoles;
 use crate::second_site::{FollowStatus, OnlyHere, ResumeOptions};
@@ -34,24 +34,25 @@ pub(crate) struct FollowList {
     pub(crate) source_error: Option<String>,
     /// With the permission `audit`: the sites that follow this one.
     #[serde(default)]
-    pub(crate) followers: Vec<FollowerStatus>,
+    #[serde(rename = "followers")]
+    pub(crate) replicas: Vec<ReplicaStatus>,
 }
 
 /// Says how far this site has followed others, and which ones follow it.
 ///
 /// Errors may name repositories, so they need the permission `audit`.
 #[cfg_attr(test, utoipa::path(
-    params(("ask" = Option<String>, Query, description = "The name of a document whose source is asked for its revision")),
+    params(("ask" = Option<String>, Query, description = "The name of a document whose primary is asked for its revision")),
     responses((status = 200, body = FollowList)),
 ))]
 #[get("/api/v1/follows")]
 pub(super) async fn list_follows(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let freshness = node.catch_up().await?;
     // This also asks the other nodes what they have heard.
-    let followers = node.maintenance.followers().statuses().await?;
+    let replicas = node.maintenance.replicas().statuses().await?;
     let site = node.second_sites.clone();
     let follows = blocking_http(move || site.statuses()).await?;
-    let mut list = FollowList { follows, source_revision: None, source_cluster: None, source_error: None, followers };
+    let mut list = FollowList { follows, source_revision: None, source_cluster: None, source_error: None, replicas };
     if let Some(name) = query(&request, "ask") {
         match node.second_sites.ask_primary(&document(&name)?).await {
             Ok(other) => {
@@ -64,7 +65,7 @@ pub(super) async fn list_follows(node: web::Data<Node>, request: HttpRequest) ->
     if !client(&request)?.may(Permission::Audit, None) {
         list.follows.iter_mut().for_each(FollowStatus::hide_names);
         list.source_error = None;
-        list.followers.clear();
+        list.replicas.clear();
     }
     Ok(at_revision(node.consensus.applied_index(), freshness, &list))
 }

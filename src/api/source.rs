@@ -28,14 +28,14 @@ use crate::node::Node;
 use crate::registry::oci::{content, past};
 use crate::registry::other_clusters::contacts::{ReplicaContact, SILENT_AFTER};
 #[cfg(test)]
-use crate::registry::other_clusters::replicas::FollowerReport;
+use crate::registry::other_clusters::replicas::ReplicaReport;
 use crate::registry::other_clusters::replicas::Replicas;
 use crate::registry::view::{Handout, Item, Purpose, View};
 use crate::second_site::offer::{Offer, depends_on_primary};
 use crate::second_site::offered_documents::content_digest;
 use crate::second_site::protocol::{
-    EntryKey, FormerAnswers, FormerItems, NOBODY_LEADS, ReplicaQuery, SiteInfo, SourceChanges, SourceDocuments,
-    SourceEnded, SourceInventory, SourceManifest, TEXTS_MAX, TOO_OLD,
+    EntryKey, FormerAnswers, FormerItems, NOBODY_LEADS, OfferedChanges, OfferedDocuments, OfferedInventory,
+    OfferedManifest, OfferedRevocations, ReplicaQuery, SiteInfo, TEXTS_MAX, TOO_OLD,
 };
 
 /// The maximum size of a report, in bytes.
@@ -108,7 +108,7 @@ async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Resul
     if restore.is_rehearsal {
         return Err(HttpError::unavailable("it is the rehearsal of a restore, so no site may follow it"));
     }
-    // Roles, blocks and ended secrets are right at every stage. With anything else, a replica would lose what is missing.
+    // Roles, blocks and revoked secrets are right at every stage. With anything else, a replica would lose what is missing.
     let is_safe = ["/site", "/documents", "/ended"].iter().any(|route| request.path().ends_with(route));
     if restore.is_locked() || (restore.is_running() && !is_safe) {
         return Err(HttpError::unavailable("it is being restored from a backup"));
@@ -124,7 +124,7 @@ async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Resul
     let applied = node.consensus.applied_index();
     blocking_http(move || {
         let diverged = |message| HttpError::new(StatusCode::PRECONDITION_FAILED, Code::Denied, message);
-        if asked.source.is_some() && asked.source != offer.registry.cluster_id()? {
+        if asked.primary.is_some() && asked.primary != offer.registry.cluster_id()? {
             return Err(diverged("it is not the same cluster as before, or was restored from a backup"));
         }
         if offer.has_history(&asked, applied)? == Some(false) {
@@ -140,7 +140,7 @@ fn identity(request: &HttpRequest, offer: &Offer, asked: &ReplicaQuery) -> Resul
     let client = client(request)?;
     let account = client.name().to_string();
     Ok(ReplicaIdentity {
-        cluster: asked.follower,
+        cluster: asked.replica,
         account,
         groups: client.identity.groups.clone(),
         scope: offer.scope.clone(),
@@ -149,10 +149,10 @@ fn identity(request: &HttpRequest, offer: &Offer, asked: &ReplicaQuery) -> Resul
 
 /// Records in memory what a replica says about itself. Operators see it, but it never changes a role.
 fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &ReplicaQuery) -> Result<(), HttpError> {
-    let follower = identity(request, offer, asked)?;
-    let key = Replicas::key(&follower);
+    let replica = identity(request, offer, asked)?;
+    let key = Replicas::key(&replica);
     let mut contact = ReplicaContact {
-        follower,
+        replica,
         revision: asked.reached,
         lag_seconds: asked.lag.unwrap_or(0),
         blocks_revision: asked.documents.unwrap_or(0),
@@ -160,7 +160,7 @@ fn record_contact(node: &Node, request: &HttpRequest, offer: &Offer, asked: &Rep
         is_older: false,
     };
     // The requests of one replica may overtake each other, so these revisions never go back.
-    if let Some(last) = node.maintenance.contacts().follower(&key).filter(|last| last.age < SILENT_AFTER) {
+    if let Some(last) = node.maintenance.contacts().replica(&key).filter(|last| last.age < SILENT_AFTER) {
         contact.blocks_revision = contact.blocks_revision.max(last.contact.blocks_revision);
         contact.reported = contact.reported.max(last.contact.reported);
     }
@@ -204,13 +204,13 @@ async fn describe_site(node: web::Data<Node>, request: HttpRequest) -> Result<we
 #[cfg_attr(test, utoipa::path(
     params(ReplicaQuery, ("asked" = Option<u64>, Query, description = "From the last response")),
     responses(
-        (status = 200, body = SourceChanges),
+        (status = 200, body = OfferedChanges),
         (status = 409, description = "The site that asks is too old, or this site follows it"),
         (status = 410, description = "The changes are no longer kept"),
     )
 ))]
 #[get("/api/v1/source/changes")]
-async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceChanges>, HttpError> {
+async fn source_changes(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<OfferedChanges>, HttpError> {
     let ReplicaRequest { offer, asked } = check_request(&node, &request).await?;
     let began = Instant::now();
     let first = asked.position().ok_or_else(|| refused("revision is required"))?;
@@ -250,10 +250,10 @@ fn changes_after(
     after: PrimaryPosition,
     applied: u64,
     now_ms: u64,
-) -> Result<SourceChanges, HttpError> {
+) -> Result<OfferedChanges, HttpError> {
     let records = offer.registry.follows()?;
-    let relation = offer.relation(&records, asked.follower);
-    let mut found = SourceChanges {
+    let relation = offer.relation(&records, asked.replica);
+    let mut found = OfferedChanges {
         revisions: Vec::new(),
         position: after,
         documents: offer.documents_revision()?,
@@ -296,13 +296,13 @@ fn changes_after(
 /// For replicas: lists the manifests and tags as they are now.
 #[cfg_attr(test, utoipa::path(
     params(ReplicaQuery, ("after" = Option<String>, Query, description = "The last entry of the page before, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`")),
-    responses((status = 200, body = SourceInventory)),
+    responses((status = 200, body = OfferedInventory)),
 ))]
 #[get("/api/v1/source/inventory")]
 async fn source_inventory(
     node: web::Data<Node>,
     request: HttpRequest,
-) -> Result<web::Json<SourceInventory>, HttpError> {
+) -> Result<web::Json<OfferedInventory>, HttpError> {
     let offer = check_request(&node, &request).await?.offer;
     let text = query(&request, "after").unwrap_or_default();
     let after = match (text.split_once('@'), text.split_once(':')) {
@@ -311,16 +311,16 @@ async fn source_inventory(
         (None, None) => None,
     };
     let entries = blocking_http(move || offer.inventory(after)).await?;
-    Ok(web::Json(SourceInventory { entries }))
+    Ok(web::Json(OfferedInventory { entries }))
 }
 
 /// For replicas: returns a manifest, even a blocked one or one that is only kept for history.
 #[cfg_attr(test, utoipa::path(
     params(ReplicaQuery, ("repository" = String, Query), ("digest" = String, Query)),
-    responses((status = 200, body = SourceManifest), (status = 404, description = "It, or a part of it, is no longer kept")),
+    responses((status = 200, body = OfferedManifest), (status = 404, description = "It, or a part of it, is no longer kept")),
 ))]
 #[get("/api/v1/source/manifest")]
-async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceManifest>, HttpError> {
+async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<OfferedManifest>, HttpError> {
     let offer = check_request(&node, &request).await?.offer;
     let repository: RepositoryName = query(&request, "repository").unwrap_or_default().parse()?;
     let digest: Digest = query(&request, "digest").unwrap_or_default().parse()?;
@@ -331,19 +331,19 @@ async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<
     let handout = repository.content(Item::KeptManifest(digest), Purpose::Download)?;
     let grant = handout.and_then(Handout::granted).ok_or_else(unknown)?;
     let content = STANDARD.encode(content::read(&node.oci, &grant).await?);
-    Ok(web::Json(SourceManifest { content, ..manifest }))
+    Ok(web::Json(OfferedManifest { content, ..manifest }))
 }
 
 /// For replicas: lists the blocks and accounts, or returns the texts of some.
 #[cfg_attr(test, utoipa::path(
     params(ReplicaQuery, ("name" = Option<String>, Query, description = "`KIND/NAME`. May be repeated 20 times")),
-    responses((status = 200, body = SourceDocuments)),
+    responses((status = 200, body = OfferedDocuments)),
 ))]
 #[get("/api/v1/source/documents")]
 async fn source_documents(
     node: web::Data<Node>,
     request: HttpRequest,
-) -> Result<web::Json<SourceDocuments>, HttpError> {
+) -> Result<web::Json<OfferedDocuments>, HttpError> {
     let offer = check_request(&node, &request).await?.offer;
     let names = query_all(&request, "name")
         .iter()
@@ -363,7 +363,7 @@ async fn source_documents(
 }
 
 /// Lists all offered documents with their digests, but without their texts. Does blocking I/O.
-fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
+fn listing(offer: &Offer) -> Result<OfferedDocuments, StorageError> {
     let mut keys = offer.scanner_keys()?;
     if offer.level < level::ONE_WRITER {
         keys.drop_imported();
@@ -371,21 +371,21 @@ fn listing(offer: &Offer) -> Result<SourceDocuments, StorageError> {
     let digests = offer.digests()?;
     let mut retention = digests.clone();
     retention.retain(|name, _| name.kind() == DocumentKind::Retention);
-    Ok(SourceDocuments {
+    Ok(OfferedDocuments {
         digests,
         sources: offer.sources()?,
         origins: offer.origins()?,
         retention: offer.has_accounts.then_some(retention),
-        ended: offer.registry.kind_revision(DocumentKind::Revocations)?,
+        revocations: offer.registry.kind_revision(DocumentKind::Revocations)?,
         scanner_keys: Some(keys.fingerprints()),
         scanner: if offer.has_accounts { keys.text(offer.level).ok() } else { None },
-        ..SourceDocuments::default()
+        ..OfferedDocuments::default()
     })
 }
 
 /// Returns the texts of those named documents that are offered. Does blocking I/O.
-fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, StorageError> {
-    let mut found = SourceDocuments::default();
+fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<OfferedDocuments, StorageError> {
+    let mut found = OfferedDocuments::default();
     for name in names {
         let Some(text) = offer.text(&name)? else { continue };
         found.digests.insert(name.clone(), content_digest(&name, &text));
@@ -404,10 +404,10 @@ fn texts(offer: &Offer, names: Vec<DocumentName>) -> Result<SourceDocuments, Sto
 /// For replicas that copy the accounts: lists the revocations, and the fingerprints of the secrets that have been revoked.
 #[cfg_attr(test, utoipa::path(
     params(ReplicaQuery, ("after" = Option<String>, Query, description = "The last account of the previous page")),
-    responses((status = 200, body = SourceEnded)),
+    responses((status = 200, body = OfferedRevocations)),
 ))]
 #[get("/api/v1/source/ended")]
-async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<SourceEnded>, HttpError> {
+async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web::Json<OfferedRevocations>, HttpError> {
     let offer = check_request(&node, &request).await?.offer;
     if !offer.has_accounts {
         return Err(refused("accounts must be true"));
@@ -415,7 +415,7 @@ async fn source_ended(node: web::Data<Node>, request: HttpRequest) -> Result<web
     account_changes::adopt(&node.consensus).await.map_err(unavailable)?;
     let after = query(&request, "after").unwrap_or_default().to_string();
     let records = account_changes::records_after(&node.consensus, after).await?;
-    blocking_http(move || offer.ended(records).map(web::Json)).await
+    blocking_http(move || offer.revocations(records).map(web::Json)).await
 }
 
 /// For replicas: says which of their images and documents this site has had. It changes nothing.
@@ -454,7 +454,7 @@ async fn give_way(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRes
         number: number.ok_or_else(|| refused("number must be that of a take-over"))?,
         is_take_over: true,
         time_ms: node.consensus.now_ms(),
-        site: asked.follower,
+        site: asked.replica,
         by: client(&request)?.name().to_string(),
     };
     require_level(&node, level::TAKE_OVER_NOTICES).await?;
@@ -465,8 +465,8 @@ async fn give_way(node: web::Data<Node>, request: HttpRequest) -> Result<HttpRes
 /// For replicas: reports what runs and what was pulled there. Retention spares these images for up to 30 days.
 #[cfg_attr(test, utoipa::path(
     params(ReplicaQuery),
-    request_body = FollowerReport,
-    responses((status = 204, description = "It is stored"), (status = 409, description = "There are too many followers")),
+    request_body = ReplicaReport,
+    responses((status = 204, description = "It is stored"), (status = 409, description = "There are too many replicas")),
 ))]
 #[put("/api/v1/source/report")]
 async fn source_report(
@@ -476,7 +476,7 @@ async fn source_report(
 ) -> Result<HttpResponse, HttpError> {
     let ReplicaRequest { offer, asked } = check_request(&node, &request).await?;
     let (report, _memory) = json_body(&node, &request, payload, REPORT_MAX).await?;
-    node.maintenance.followers().receive(identity(&request, &offer, &asked)?, report).await?;
+    node.maintenance.replicas().receive(identity(&request, &offer, &asked)?, report).await?;
     record_contact(&node, &request, &offer, &asked)?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -518,11 +518,11 @@ pub(super) fn tell_changes(
         say(format_args!("{document} {result} (revision {revision})"));
         tell_notes(change);
     }
-    for follower in unconfirmed_followers {
+    for replica in unconfirmed_followers {
         complain(format_args!(
-            "warning: not confirmed by the follower {}, which last asked at {}. It acts as before until it catches up",
-            follower.name(),
-            time(&follower.last_contact)
+            "warning: not confirmed by the replica {}, which last asked at {}. It acts as before until it catches up",
+            replica.name(),
+            time(&replica.last_contact)
         ));
     }
     ensure!(

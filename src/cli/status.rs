@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The column `blob files` does not include blobs of up to 12 KiB, which every node stores in the replicated state.
 ///
 /// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers or the login
-/// fails. Refused writes, lost redundancy, a follower that has stopped, and two sites of which both or neither lead
+/// fails. Refused writes, lost redundancy, a replica that has stopped, and two sites of which both or neither lead
 /// degrade it; other problems are printed as warnings.
 ///
 /// Example: `flotilla cluster status --wait 2m`

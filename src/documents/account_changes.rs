@@ -21,7 +21,7 @@ const PART_WEIGHT: usize = 4000;
 /// Only one request of a node reads the history of all accounts.
 static ADOPTING: Mutex<()> = Mutex::const_new(());
 
-/// Who ends the tokens of a user.
+/// Who revokes the tokens of a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RevokedBy {
     /// This adds a version to the document `revocations`, whose history says who has revoked when.
@@ -30,7 +30,7 @@ pub(crate) enum RevokedBy {
     SameUser,
 }
 
-/// The command that ends the personal tokens and sessions of a user, who is named `NAME` or `ISSUER/NAME`.
+/// The command that revokes the personal tokens and sessions of a user, who is named `NAME` or `ISSUER/NAME`.
 ///
 /// # Errors
 /// There is no quorum, or the document is unreadable.
@@ -55,13 +55,13 @@ pub(crate) async fn revocation(consensus: &Consensus, user: &str, by: RevokedBy)
     })))
 }
 
-/// The command that adds records from a backup, and ends the `disabled` secrets although accounts have them.
+/// The command that adds records from a backup, and revokes the `disabled` secrets although accounts have them.
 ///
 /// # Errors
 /// There is no quorum, or the data is damaged.
 pub(crate) async fn addition(
     consensus: &Consensus,
-    ended: RevocationRecords,
+    revocations: RevocationRecords,
     disabled: Vec<Fingerprint>,
 ) -> anyhow::Result<Command> {
     adopt(consensus).await?;
@@ -70,7 +70,7 @@ pub(crate) async fn addition(
         consensus.registry().restore()?.stage == RestoreStage::Documents && !Bug::RestoreTrustsGit.is_planted();
     let origin = if is_final { AccountOrigin::Mirrored } else { AccountOrigin::Applied };
     let terms = SecretTerms { origin, revives: false };
-    Ok(Command::ChangeAccounts(Box::new(AccountsChange { terms, ended, disabled, ..AccountsChange::default() })))
+    Ok(Command::ChangeAccounts(Box::new(AccountsChange { terms, revocations, disabled, ..AccountsChange::default() })))
 }
 
 /// The next part of the records, after an account; empty at the end.
@@ -133,8 +133,9 @@ pub(crate) async fn adopt(consensus: &Consensus) -> anyhow::Result<()> {
     let history = blocking(move || SecretHistory::read(&registry)).await??;
     let held = history.all_held();
     let parts = in_parts(history.records, |(_, record)| record.fingerprints.len());
-    let parts = parts.into_iter().map(|part| Command::AdoptAccounts { ended: part.into_iter().collect(), held: None });
-    for command in parts.chain([Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(held) }]) {
+    let parts =
+        parts.into_iter().map(|part| Command::AdoptAccounts { revocations: part.into_iter().collect(), held: None });
+    for command in parts.chain([Command::AdoptAccounts { revocations: RevocationRecords::new(), held: Some(held) }]) {
         consensus.propose(Uuid::new_v4(), command).await?.result?;
     }
     consensus.read_barrier().await?;

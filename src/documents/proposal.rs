@@ -77,7 +77,7 @@ impl Proposal {
                 (DocumentKind::Settings, _) => batch.rules = Some(Box::default()),
                 (_, DocumentContent::Block(block)) => batch.blocks.push((name.clone(), block.digests.clone())),
                 (DocumentKind::Block, _) => batch.blocks.push((name.clone(), Vec::new())),
-                (_, DocumentContent::Revocations(revocations)) => change.ended = revocations.records(),
+                (_, DocumentContent::Revocations(revocations)) => change.revocations = revocations.records(),
                 (DocumentKind::Issuer, _) if revokes_tokens(text_in_force(registry, &name)?.as_deref(), &content) => {
                     change.revoked.push(name.to_string());
                 }

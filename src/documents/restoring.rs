@@ -52,7 +52,7 @@ pub(crate) fn beneath_git(registry: &Registry, restored: &mut Vec<Document>) -> 
     Ok(left_out)
 }
 
-/// For an import into a registry in use: takes out the accounts that would end a valid secret which a source declares,
+/// For an import into a registry in use: takes out the accounts that would revoke a valid secret which a source declares,
 /// because the source could never bring it back.
 pub(crate) fn keep_declared_secrets(
     registry: &Registry,
@@ -92,20 +92,20 @@ fn source_of(name: &DocumentName, version: &DocumentVersion) -> Option<String> {
     if version.provenance == Provenance::Own { source_in(name, version.text.as_ref()?) } else { None }
 }
 
-/// A declared account without its ended secrets, or with those of the backup if none is left; `None` if none has ended.
+/// A declared account without its revoked secrets, or with those of the backup if none is left; `None` if none has been revoked.
 fn without_revoked_secrets(
     registry: &Registry,
     declared: &str,
     backup: &Document,
 ) -> Result<Option<Document>, StorageError> {
-    let mut ended = Vec::new();
+    let mut revoked = Vec::new();
     for secret in secrets_in(&backup.name, declared).unwrap_or_default() {
         if registry.is_revoked_for(&backup.name, secret)? && !Bug::RestoreTrustsGit.is_planted() {
-            ended.push(secret);
+            revoked.push(secret);
         }
     }
-    if ended.is_empty() {
+    if revoked.is_empty() {
         return Ok(None);
     }
-    Ok(Document::parse(1, declared).ok().and_then(|declared| without(&declared, &ended, Some(&backup.text))))
+    Ok(Document::parse(1, declared).ok().and_then(|declared| without(&declared, &revoked, Some(&backup.text))))
 }

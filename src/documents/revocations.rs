@@ -1,4 +1,4 @@
-//! The document `revocations/default`: whose personal tokens and sessions have been ended, and which robot tokens and passwords
+//! The document `revocations/default`: whose personal tokens and sessions have been revoked, and which robot tokens and passwords
 //! cannot come back.
 //!
 //! Each personal token contains the time of the last revocation of its user, as the node that made it knew it. It ends when there

@@ -19,7 +19,7 @@ use super::source::keeping_source;
 /// A robot that keeps its tokens may keep one that another document claims, so the rule is applied again, up to this often.
 const ROUNDS_MAX: usize = 10;
 
-/// The other way out if a password has ended. `user import` and `apply --prune` lack this option.
+/// The other way out if a password has been revoked. `user import` and `apply --prune` lack this option.
 const REVIVING: &str = "With --revive-secrets, `import`, `apply` and `rollback` bring the former one back";
 
 /// The documents of a change, as they can be applied.
@@ -129,7 +129,7 @@ impl Screened {
         Ok(())
     }
 
-    /// Names the accounts that get an ended secret back, and those that lose a valid one to an outdated document.
+    /// Names the accounts that get a revoked secret back, and those that lose a valid one to an outdated document.
     fn warn_of_consequences(
         &mut self,
         registry: &Registry,
@@ -142,7 +142,7 @@ impl Screened {
                 self.warn(&account, format!("a {} that had been revoked works again", noun(&account)));
             }
         }
-        // A restore ends no secret by itself.
+        // A restore revokes no secret by itself.
         let is_restore =
             terms.origin == AccountOrigin::Restored && registry.restore()?.stage == RestoreStage::Documents;
         for HeldSecrets { account, secrets } in held {
@@ -153,7 +153,7 @@ impl Screened {
                 && let Some((revision, _)) = registry.document_version(account, None)?
             {
                 let undo = format!("flotilla rollback {account} --to {revision} --revive-secrets");
-                self.warn(account, format!("this ends a {} that was valid; `{undo}` undoes that", noun(account)));
+                self.warn(account, format!("this revokes a {} that was valid; `{undo}` undoes that", noun(account)));
             }
         }
         Ok(())

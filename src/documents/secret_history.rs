@@ -20,7 +20,7 @@ pub(super) struct SecretHistory {
     pub(super) records: RevocationRecords,
     held: BTreeMap<DocumentName, Vec<AccountSecret>>,
     holders: BTreeMap<Fingerprint, Vec<DocumentName>>,
-    ended: BTreeSet<Fingerprint>,
+    revoked: BTreeSet<Fingerprint>,
 }
 
 impl SecretHistory {
@@ -82,7 +82,7 @@ impl SecretHistory {
             }
         }
         self.records.retain(|_, record| record.revoked_ms > 0 || !record.fingerprints.is_empty());
-        self.ended = self.records.values().flat_map(|record| &record.fingerprints).copied().collect();
+        self.revoked = self.records.values().flat_map(|record| &record.fingerprints).copied().collect();
     }
 }
 
@@ -115,13 +115,13 @@ fn readable_revocations(registry: &Registry, name: &DocumentName) -> Result<Revo
 
 /// When an issuer was deleted or lost its `login`, in milliseconds since the Unix epoch; `None` if it has one, or never had.
 fn login_revoked_ms(registry: &Registry, issuer: &DocumentName) -> Result<Option<u64>, StorageError> {
-    let mut ended_ms = None;
+    let mut revoked_ms = None;
     let mut before = None;
     while let Some((revision, version)) = registry.document_version(issuer, before)? {
         if version.text.is_some_and(|text| Issuer::parse(&text).is_ok_and(|issuer| issuer.login.is_some())) {
-            return Ok(ended_ms);
+            return Ok(revoked_ms);
         }
-        ended_ms = Some(version.time_ms);
+        revoked_ms = Some(version.time_ms);
         before = Some(revision);
     }
     Ok(None)
@@ -137,7 +137,7 @@ impl SecretIndex for SecretHistory {
     }
 
     fn is_recorded(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
-        Ok(self.ended.contains(&fingerprint))
+        Ok(self.revoked.contains(&fingerprint))
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
     use crate::documents::account::account_secret;
 
     #[test]
-    fn only_what_no_longer_works_has_ended() {
+    fn only_what_no_longer_works_is_revoked() {
         let secret = |name: &str, hash: &str| account_secret(name, hash.as_bytes());
         let mut history = SecretHistory::default();
         for (account, versions) in [
@@ -163,10 +163,10 @@ mod tests {
             format!("{{kind: revocations, users: [{{name: ann, time: 1970-01-01T00:00:05Z}}], declared: {declared}}}");
         history.complete(Revocations::parse(&text).unwrap().records());
 
-        let has_ended = |name, hash| history.has_ended(secret(name, hash).named).unwrap();
-        assert!(has_ended("old", "leaked") && has_ended("ann", "shared") && has_ended("gone", "token"));
-        assert!(!has_ended("old", "moved") && !has_ended("bob", "shared") && !has_ended("ann", "own"));
-        assert!(!history.has_ended(secret("new", "moved").plain).unwrap());
+        let is_revoked = |name, hash| history.is_revoked(secret(name, hash).named).unwrap();
+        assert!(is_revoked("old", "leaked") && is_revoked("ann", "shared") && is_revoked("gone", "token"));
+        assert!(!is_revoked("old", "moved") && !is_revoked("bob", "shared") && !is_revoked("ann", "own"));
+        assert!(!history.is_revoked(secret("new", "moved").plain).unwrap());
         assert_eq!(history.records["user/ann"].revoked_ms, 5000);
     }
 }

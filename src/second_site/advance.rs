@@ -19,7 +19,7 @@ use super::compare::{ComparedPage, Comparison, Difference, account_loss, image_l
 use super::documents::Selection;
 use super::error::FollowError;
 use super::fetch::Wanted;
-use super::protocol::{SiteInfo, SourceEntry};
+use super::protocol::{OfferedEntry, SiteInfo};
 use super::replica::Replica;
 use super::sweep::Manifests;
 use crate::process::blocking::blocking;
@@ -38,7 +38,7 @@ const STUCK_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The task that applies the backlog.
 pub(super) struct Advance<'a> {
-    follower: &'a Replica,
+    replica: &'a Replica,
     /// The revision of the last log entry with copied changes. The next entry names it as its `base`.
     base: u64,
     /// The stored position at which the tags equal the primary's; `None` until the result of a comparison is applied.
@@ -74,10 +74,10 @@ enum LossPolicy {
 }
 
 impl LossPolicy {
-    fn of(record: &FollowRecord, source: &SiteInfo) -> Self {
+    fn of(record: &FollowRecord, primary: &SiteInfo) -> Self {
         if record.has_consent() {
             Self::Consented
-        } else if record.may_delete && source.terms.has_your_history {
+        } else if record.may_delete && primary.terms.has_your_history {
             Self::SameHistory
         } else {
             Self::Unproven
@@ -89,7 +89,7 @@ impl LossPolicy {
         match self {
             Self::Consented => FollowScope::default(),
             // Images below a former cache of the primary were never compared, so they may not have come from there.
-            Self::SameHistory => record.standing.source_caches.clone(),
+            Self::SameHistory => record.standing.primary_caches.clone(),
             Self::Unproven => record.scope.clone(),
         }
     }
@@ -98,13 +98,13 @@ impl LossPolicy {
 impl<'a> Advance<'a> {
     /// Applies the backlog until the primary hands over. If the stored position is not exact, the sites are compared
     /// first.
-    pub(super) async fn run(follower: &'a Replica, source: &SiteInfo) -> Result<(), FollowError> {
-        let record = &follower.record;
+    pub(super) async fn run(replica: &'a Replica, primary: &SiteInfo) -> Result<(), FollowError> {
+        let record = &replica.record;
         let position = if record.is_exact { record.position } else { None };
-        let mut advance = Self { follower, base: record.advanced, position, batch: Batch::new() };
-        follower.backlog.lock().is_exact = position.is_some();
+        let mut advance = Self { replica, base: record.advanced, position, batch: Batch::new() };
+        replica.backlog.lock().is_exact = position.is_some();
         if advance.is_comparing() {
-            advance.compare(source).await?;
+            advance.compare(primary).await?;
         }
 
         loop {
@@ -118,7 +118,7 @@ impl<'a> Advance<'a> {
                 biased;
                 result = &mut applying => result?,
                 // An error while fetching ahead is ignored. It occurs again when a batch needs that image.
-                _ = follower.fetch_all(images) => applying.await?,
+                _ = replica.fetch_all(images) => applying.await?,
             }
         }
     }
@@ -130,7 +130,7 @@ impl<'a> Advance<'a> {
 
     /// Takes a look at the steps after the batch. They stay in the backlog.
     fn look_ahead(&self) -> Lookahead {
-        let backlog = self.follower.backlog.lock();
+        let backlog = self.replica.backlog.lock();
         let steps = Vec::from_iter(backlog.steps.iter().skip(self.batch.steps()).take(PREFETCH_STEPS).cloned());
         let deleted = backlog.deletions(self.batch.steps());
         let entries = steps.iter().flat_map(|step| &step.entries);
@@ -139,13 +139,13 @@ impl<'a> Advance<'a> {
     }
 
     /// The manifests and late blobs that some entries need, in order and without duplicates.
-    fn wanted<'e>(&self, entries: impl Iterator<Item = &'e SourceEntry>) -> Vec<Wanted> {
+    fn wanted<'e>(&self, entries: impl Iterator<Item = &'e OfferedEntry>) -> Vec<Wanted> {
         let is_comparing = self.is_comparing();
         let mut seen = BTreeSet::new();
         let mut wanted = Vec::new();
         for entry in entries.filter(|entry| !entry.is_deleted) {
             if seen.insert((&entry.repository, entry.digest)) {
-                wanted.push(Wanted::of(entry, self.follower.unknown_origin(is_comparing), is_comparing));
+                wanted.push(Wanted::of(entry, self.replica.unknown_origin(is_comparing), is_comparing));
             }
         }
         wanted
@@ -156,12 +156,12 @@ impl<'a> Advance<'a> {
         self.batch.reach_end_of_backlog();
         if self.batch.is_empty() {
             // Any partial download that is left belongs to an image that the primary has deleted in the meantime.
-            self.follower.transfers.lock().clear();
-        } else if self.follower.backlog.lock().is_full() {
+            self.replica.transfers.lock().clear();
+        } else if self.replica.backlog.lock().is_full() {
             // The batch needs more steps, but a full backlog accepts none.
             return Err(FollowError::Gap);
         }
-        self.follower.queued.notified().await;
+        self.replica.queued.notified().await;
         Ok(())
     }
 
@@ -179,7 +179,7 @@ impl<'a> Advance<'a> {
                 return Ok(());
             }
             let applied_steps = self.batch.finish();
-            self.follower.backlog.lock().finish(applied_steps);
+            self.replica.backlog.lock().finish(applied_steps);
 
             if step.hands_over {
                 self.accept_hand_over(step.position).await?;
@@ -191,20 +191,20 @@ impl<'a> Advance<'a> {
     /// Makes this site lead, and then never returns. Returns without a change if the primary has withdrawn the hand-over
     /// while it waited in the backlog.
     async fn accept_hand_over(&self, position: PrimaryPosition) -> Result<(), FollowError> {
-        let follower = self.follower;
+        let replica = self.replica;
         // The primary has seen the new level, but the documents here may still lack what the former one could not have.
-        if follower.link.level != follower.site.consensus.level() {
+        if replica.link.level != replica.site.consensus.level() {
             return Err(FollowError::Outdated("the upgrade of this site has just been completed".to_owned()));
         }
-        let current = follower.retry(ReplicaTask::Applying, || follower.read_changes(position, false)).await?;
-        let known_number = follower.site.reread(&follower.record)?.lead().number;
-        let source_number = current.terms.lead().number;
-        let number = source_number.saturating_add(1);
+        let current = replica.retry(ReplicaTask::Applying, || replica.read_changes(position, false)).await?;
+        let known_number = replica.site.reread(&replica.record)?.lead().number;
+        let primary_number = current.terms.lead().number;
+        let number = primary_number.saturating_add(1);
         if !current.hands_over || !current.revisions.is_empty() || number <= known_number {
             return Ok(());
         }
 
-        follower.act(FollowAction::Succeed { number }).await?;
+        replica.act(FollowAction::Succeed { number }).await?;
         // The role has changed, so the supervisor replaces this worker.
         std::future::pending().await
     }
@@ -212,19 +212,19 @@ impl<'a> Advance<'a> {
     /// Fetches the images of the batch, and then applies it. `position` is the primary's position after the batch;
     /// `None` for a part of a comparison.
     async fn commit(&mut self, position: Option<PrimaryPosition>) -> Result<Commit, FollowError> {
-        let follower = self.follower;
+        let replica = self.replica;
         let entries = self.batch.ordered();
         let wanted = self.wanted(entries.iter().copied());
 
         let stuck_until = tokio::select! {
             biased;
-            result = follower.retry(ReplicaTask::Applying, || follower.fetch_all(wanted.clone())) => result.map(|()| None)?,
+            result = replica.retry(ReplicaTask::Applying, || replica.fetch_all(wanted.clone())) => result.map(|()| None)?,
             until = self.wait_until_stuck(&wanted) => Some(until?),
         };
         if let Some(until) = stuck_until {
-            follower.set_error(ReplicaTask::Applying, None);
+            replica.set_error(ReplicaTask::Applying, None);
             // Partial downloads of the skipped images could fill the disk, so only those in use are kept.
-            follower.transfers.lock().retain(|_, transfer| Arc::strong_count(transfer) > 1);
+            replica.transfers.lock().retain(|_, transfer| Arc::strong_count(transfer) > 1);
             self.batch.merge_until(until);
             return Ok(Commit::Stuck);
         }
@@ -234,7 +234,7 @@ impl<'a> Advance<'a> {
         for (index, part) in parts.iter().enumerate() {
             let is_last = index + 1 == parts.len();
             let position = if is_last { position } else { None };
-            self.base = follower.retry(ReplicaTask::Applying, || self.propose(part, position)).await?;
+            self.base = replica.retry(ReplicaTask::Applying, || self.propose(part, position)).await?;
         }
         self.position = position;
         self.batch.clear();
@@ -244,10 +244,10 @@ impl<'a> Advance<'a> {
     /// Waits until it is better to skip some of the wanted images, because the primary has deleted them since. Returns
     /// the primary's revision of the last of those deletions.
     async fn wait_until_stuck(&self, wanted: &[Wanted]) -> Result<u64, FollowError> {
-        let follower = self.follower;
+        let replica = self.replica;
         let began = Instant::now();
         loop {
-            let has_failed = follower.backlog.lock().error_of(ReplicaTask::Applying).is_some();
+            let has_failed = replica.backlog.lock().error_of(ReplicaTask::Applying).is_some();
             if has_failed {
                 self.check_still_offered(wanted)?;
             }
@@ -256,7 +256,7 @@ impl<'a> Advance<'a> {
                 return Ok(revision);
             }
             // The deletion that would help may be among the changes that a full backlog does not accept.
-            if has_failed && follower.backlog.lock().is_full() {
+            if has_failed && replica.backlog.lock().is_full() {
                 return Err(FollowError::Gap);
             }
             sleep(STUCK_CHECK_EVERY).await;
@@ -264,9 +264,9 @@ impl<'a> Advance<'a> {
     }
 
     /// Looks in the rest of the backlog for deletions of wanted manifests that have not arrived yet. Returns the
-    /// source's revision of the last one.
+    /// primary's revision of the last one.
     async fn last_deletion_of_missing(&self, wanted: &[Wanted]) -> Result<Option<u64>, StorageError> {
-        let deletions = self.follower.backlog.lock().deletions(self.batch.steps());
+        let deletions = self.replica.backlog.lock().deletions(self.batch.steps());
         let mut deleted = Vec::new();
         for image in wanted {
             if let Some(revision) = deletions.get(&image.key()) {
@@ -274,7 +274,7 @@ impl<'a> Advance<'a> {
             }
         }
 
-        let registry = self.follower.here.registry.clone();
+        let registry = self.replica.here.registry.clone();
         blocking(move || {
             let mut last = None;
             for (image, revision) in deleted {
@@ -292,22 +292,24 @@ impl<'a> Advance<'a> {
     /// The primary no longer offers such an image, and no deletion follows. When the worker starts again and rereads the
     /// changes, the image is left out.
     fn check_still_offered(&self, wanted: &[Wanted]) -> Result<(), FollowError> {
-        let backlog = self.follower.backlog.lock();
-        match wanted.iter().find(|image| backlog.source_caches.covers(image.repository.as_str())) {
-            Some(image) => Err(FollowError::Outdated(format!("{} has become a cache at the source", image.repository))),
+        let backlog = self.replica.backlog.lock();
+        match wanted.iter().find(|image| backlog.primary_caches.covers(image.repository.as_str())) {
+            Some(image) => {
+                Err(FollowError::Outdated(format!("{} has become a cache at the primary", image.repository)))
+            }
             None => Ok(()),
         }
     }
 
     /// Proposes one log entry with some changes, and returns its revision.
-    async fn propose(&self, entries: &[&SourceEntry], position: Option<PrimaryPosition>) -> Result<u64, FollowError> {
-        let follower = self.follower;
+    async fn propose(&self, entries: &[&OfferedEntry], position: Option<PrimaryPosition>) -> Result<u64, FollowError> {
+        let replica = self.replica;
         // A late blob only has to be fetched, and changes no tag or manifest.
         let entries = Vec::from_iter(entries.iter().copied().filter(|entry| !entry.is_blob));
 
         // A postponed deletion may have removed a manifest since it was fetched.
         let wanted = self.wanted(entries.iter().copied()).into_iter().map(Wanted::even_if_partial).collect();
-        follower.fetch_all(wanted).await?;
+        replica.fetch_all(wanted).await?;
 
         let mut deleted = Manifests::new();
         for entry in &entries {
@@ -315,64 +317,64 @@ impl<'a> Advance<'a> {
                 deleted.insert((entry.repository.clone(), entry.digest));
             }
         }
-        let running = follower.site.running(&follower.record, deleted).await?;
+        let running = replica.site.running(&replica.record, deleted).await?;
 
         let mut changes = Vec::new();
         for entry in &entries {
             changes.push(CopiedChange {
                 repository: entry.repository.clone(),
                 change: entry.change(),
-                origin: entry.origin().unwrap_or_else(|| follower.unknown_origin(self.is_comparing())),
+                origin: entry.origin().unwrap_or_else(|| replica.unknown_origin(self.is_comparing())),
                 is_running: entry.deletes_manifest() && running.contains(&(entry.repository.clone(), entry.digest)),
             });
         }
 
-        let action = FollowAction::Repeat { base: self.base, changes, position, known: follower.link.known() };
-        match follower.act(action).await {
+        let action = FollowAction::Repeat { base: self.base, changes, position, known: replica.link.known() };
+        match replica.act(action).await {
             Err(FollowError::Refused(Refusal::TagImmutable { repository, tag, rule })) => {
                 Err(FollowError::Undecidable(format!(
-                    "the source has moved or deleted {repository}:{tag}, which is immutable here (rule '{rule}')"
+                    "the primary has moved or deleted {repository}:{tag}, which is immutable here (rule '{rule}')"
                 )))
             }
             result => result,
         }
     }
 
-    /// Fills the batch with the differences between the sites. `source` describes the primary before the comparison
+    /// Fills the batch with the differences between the sites. `primary` is that site as it was before the comparison
     /// began.
-    async fn compare(&mut self, source: &SiteInfo) -> Result<(), FollowError> {
-        let follower = self.follower;
-        let policy = LossPolicy::of(&follower.record, source);
+    async fn compare(&mut self, primary: &SiteInfo) -> Result<(), FollowError> {
+        let replica = self.replica;
+        let policy = LossPolicy::of(&replica.record, primary);
         if policy != LossPolicy::Unproven || self.is_new_site().await? {
             self.copy_accounts().await?;
         } else if let Some(question) =
-            follower.retry(ReplicaTask::Applying, || account_loss(&follower.link, &follower.here, source)).await?
+            replica.retry(ReplicaTask::Applying, || account_loss(&replica.link, &replica.here, primary)).await?
         {
             return Err(FollowError::Undecidable(question));
         }
 
-        let protected = policy.protected_scope(&follower.record);
+        let protected = policy.protected_scope(&replica.record);
         let checks_history = !protected.0.is_empty();
-        let comparison = Comparison { link: &follower.link, here: &follower.here, source, checks_history };
+        let comparison = Comparison { link: &replica.link, here: &replica.here, primary, checks_history };
         // Deletions are held back until every page has been checked for losses.
         let mut deletions = Vec::new();
         let mut has_more_deletions = false;
         let mut after = None;
         loop {
             let ComparedPage { differences, left_out, last, .. } =
-                follower.retry(ReplicaTask::Applying, || comparison.next_page(after.as_ref())).await?;
+                replica.retry(ReplicaTask::Applying, || comparison.next_page(after.as_ref())).await?;
             if let Some(question) = image_loss(&differences, &protected) {
                 return Err(FollowError::Undecidable(question));
             }
             if let Some(repository) = &left_out {
-                follower.retry(ReplicaTask::Applying, || follower.leave_out(repository)).await?;
+                replica.retry(ReplicaTask::Applying, || replica.leave_out(repository)).await?;
             }
             for Difference { change, .. } in differences {
                 if change.is_deleted && deletions.len() >= WAITING_MAX {
                     has_more_deletions = true;
                 } else if change.is_deleted {
                     deletions.push(change);
-                } else if change.revision <= source.position.revision {
+                } else if change.revision <= primary.position.revision {
                     // Anything newer arrives through the backlog, in order, so it cannot overtake its signatures.
                     self.batch.insert(change);
                 }
@@ -388,12 +390,12 @@ impl<'a> Advance<'a> {
 
         self.copy_accounts().await?;
         // The primary kept changing while it was listed, so the batch also needs the backlog up to its current revision.
-        let now = follower.retry(ReplicaTask::Applying, || follower.link.site(Some(source.position))).await?;
+        let now = replica.retry(ReplicaTask::Applying, || replica.link.site(Some(primary.position))).await?;
         self.batch.merge_until(now.position.revision);
         for deletion in deletions {
             self.batch.insert(deletion);
         }
-        follower.backlog.lock().set_compared(self.batch.ordered().into_iter());
+        replica.backlog.lock().set_compared(self.batch.ordered().into_iter());
         if has_more_deletions {
             self.commit_part().await?;
             return Err(FollowError::Outdated("there is more to compare".to_owned()));
@@ -403,25 +405,25 @@ impl<'a> Advance<'a> {
 
     /// Whether this site has never followed, and has no pushed images. Its accounts then only exist to set it up.
     async fn is_new_site(&self) -> Result<bool, FollowError> {
-        let record = &self.follower.record;
+        let record = &self.replica.record;
         // A site that has led for a while may have changed accounts, even if nobody has pushed to it.
         // Beginning to follow from another role sets this time, and a new document does not.
         let has_had_another_role = record.reached_ms > 0;
         if record.position.is_some() || has_had_another_role {
             return Ok(false);
         }
-        let here = self.follower.here.clone();
+        let here = self.replica.here.clone();
         let has_pushes = blocking(move || here.has_pushes_after(0)).await??;
         Ok(!has_pushes)
     }
 
     /// Applies what a comparison has found so far, because it is too much to keep in memory.
     async fn commit_part(&mut self) -> Result<(), FollowError> {
-        self.follower.backlog.lock().set_compared(self.batch.ordered().into_iter());
+        self.replica.backlog.lock().set_compared(self.batch.ordered().into_iter());
         match self.commit(None).await? {
             Commit::Applied => Ok(()),
             Commit::Stuck => {
-                Err(FollowError::Outdated("the source has deleted images during the comparison".to_owned()))
+                Err(FollowError::Outdated("the primary has deleted images during the comparison".to_owned()))
             }
         }
     }
@@ -429,16 +431,13 @@ impl<'a> Advance<'a> {
     /// Copies the accounts, which marks the comparison as accepted. From then on, accounts are copied ahead of the
     /// images.
     async fn copy_accounts(&self) -> Result<(), FollowError> {
-        let follower = self.follower;
+        let replica = self.replica;
         let copy = || async {
-            let revision = follower.link.site(None).await?.terms.documents;
-            let mut documents = follower.documents.lock().await;
+            let revision = replica.link.site(None).await?.terms.documents;
+            let mut documents = replica.documents.lock().await;
             documents.selection = Selection::Everything;
-            documents
-                .copier
-                .copy(&follower.site, &follower.record, &follower.link, revision, Selection::Everything)
-                .await
+            documents.copier.copy(&replica.site, &replica.record, &replica.link, revision, Selection::Everything).await
         };
-        follower.retry(ReplicaTask::Applying, copy).await
+        replica.retry(ReplicaTask::Applying, copy).await
     }
 }

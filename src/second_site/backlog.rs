@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use flotilla_raft::second_site::{FollowLag, FollowScope, MissingTags, PrimaryPosition};
 
-use super::protocol::{EntryKey, SourceChanges, SourceEntry, name_hash};
+use super::protocol::{EntryKey, OfferedChanges, OfferedEntry, name_hash};
 
 /// The maximum number of entries that wait in the backlog, or in a batch.
 pub(super) const WAITING_MAX: usize = 100_000;
@@ -23,7 +23,7 @@ pub(super) struct PrimaryStep {
     /// The position of the primary after this step.
     pub(super) position: PrimaryPosition,
     /// The changes; empty if only the position moves.
-    pub(super) entries: Vec<SourceEntry>,
+    pub(super) entries: Vec<OfferedEntry>,
     /// When the changes were made, by the clock of this site, in milliseconds since the Unix epoch.
     pub(super) made_ms: u64,
     /// Whether this is the primary's last step, after which the replica is to lead.
@@ -78,10 +78,10 @@ pub(super) struct Backlog {
     pub(super) contact_ms: Option<u64>,
     /// Whether the tags equal the primary's at the stored position.
     pub(super) is_exact: bool,
-    /// A revision of the source that has been reached without a log entry.
+    /// A revision of the primary that has been reached without a log entry.
     pub(super) idle_until: Option<u64>,
     /// The paths that were caches at the primary when it last answered.
-    pub(super) source_caches: FollowScope,
+    pub(super) primary_caches: FollowScope,
     reading_error: Option<ShownError>,
     applying_error: Option<ShownError>,
 }
@@ -102,17 +102,17 @@ impl Backlog {
     }
 
     /// Queues the changes that follow the position `after`. `now_ms` is when they arrived.
-    pub(super) fn add(&mut self, after: PrimaryPosition, changes: SourceChanges, now_ms: u64) {
+    pub(super) fn add(&mut self, after: PrimaryPosition, changes: OfferedChanges, now_ms: u64) {
         // Storing this position would make a new revision, so two sites that follow each other would never be idle.
         if self.is_exact && self.steps.is_empty() && changes.is_only_bookkeeping(after) {
             self.idle_until = Some(changes.position.revision);
             return;
         }
 
-        let SourceChanges { revisions, position, now_ms: source_now_ms, hands_over, .. } = changes;
+        let OfferedChanges { revisions, position, now_ms: primary_now_ms, hands_over, .. } = changes;
         for revision in revisions {
             // The age does not depend on whether the clocks of the two sites agree.
-            let age_ms = source_now_ms.saturating_sub(revision.position.changed_ms);
+            let age_ms = primary_now_ms.saturating_sub(revision.position.changed_ms);
             let made_ms = now_ms.saturating_sub(age_ms);
             let step =
                 PrimaryStep { position: revision.position, entries: revision.entries, made_ms, hands_over: false };
@@ -137,7 +137,7 @@ impl Backlog {
     }
 
     /// Records what a comparison has found missing, so that the lag includes it.
-    pub(super) fn set_compared<'a>(&mut self, entries: impl Iterator<Item = &'a SourceEntry>) {
+    pub(super) fn set_compared<'a>(&mut self, entries: impl Iterator<Item = &'a OfferedEntry>) {
         let (tags, manifests): (Vec<_>, Vec<_>) =
             entries.filter(|entry| !entry.is_deleted).partition(|entry| entry.tag.is_some());
         let names = tags.iter().take(NAMED_MAX).map(|entry| entry.name()).collect();
@@ -185,7 +185,7 @@ impl Backlog {
     }
 
     /// The waiting entries that are not deletions, in order.
-    fn additions(&self) -> impl Iterator<Item = &SourceEntry> {
+    fn additions(&self) -> impl Iterator<Item = &OfferedEntry> {
         self.steps.iter().flat_map(|step| &step.entries).filter(|entry| !entry.is_deleted)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::backlog::PrimaryStep;
-use super::protocol::{EntryKey, SourceEntry};
+use super::protocol::{EntryKey, OfferedEntry};
 
 /// How a replica works through its backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(super) enum Phase {
 /// The net effect of the changes that a replica is about to apply.
 pub(super) struct Batch {
     /// The last change of each tag and manifest.
-    entries: BTreeMap<EntryKey, SourceEntry>,
+    entries: BTreeMap<EntryKey, OfferedEntry>,
     /// How many steps at the front of the backlog the batch includes.
     steps: usize,
     phase: Phase,
@@ -50,7 +50,7 @@ impl Batch {
     }
 
     /// Adds a single change, which replaces any earlier change of the same tag or manifest.
-    pub(super) fn insert(&mut self, entry: SourceEntry) {
+    pub(super) fn insert(&mut self, entry: OfferedEntry) {
         self.entries.insert(entry.key(), entry);
     }
 
@@ -74,7 +74,7 @@ impl Batch {
 
     /// The changes, in the order in which to apply them. Even if that takes several log entries, the tags of signatures
     /// precede the tags of their images, and deletions come last.
-    pub(super) fn ordered(&self) -> Vec<&SourceEntry> {
+    pub(super) fn ordered(&self) -> Vec<&OfferedEntry> {
         let mut entries = Vec::from_iter(self.entries.values());
         entries.sort_by_key(|entry| ApplyOrder::of(entry));
         entries
@@ -114,7 +114,7 @@ enum ApplyOrder {
 }
 
 impl ApplyOrder {
-    fn of(entry: &SourceEntry) -> Self {
+    fn of(entry: &OfferedEntry) -> Self {
         let Some(tag) = &entry.tag else {
             return if entry.is_deleted { Self::DeleteManifest } else { Self::PutManifest };
         };
@@ -141,7 +141,7 @@ mod tests {
             let name = word.trim_start_matches('-');
             let (tag, manifest) = name.split_once('=').map_or((None, name), |(tag, manifest)| (Some(tag), manifest));
             let mut entry =
-                SourceEntry::new("app".parse().unwrap(), Digest::of(Algorithm::Sha256, manifest.as_bytes()), revision);
+                OfferedEntry::new("app".parse().unwrap(), Digest::of(Algorithm::Sha256, manifest.as_bytes()), revision);
             entry.tag = tag.map(|tag| tag.parse().unwrap());
             entry.is_deleted = name != word;
             entry
@@ -150,7 +150,7 @@ mod tests {
         PrimaryStep { position, entries: words.split_whitespace().map(entry).collect(), made_ms: 0, hands_over: false }
     }
 
-    fn names(entries: Vec<&SourceEntry>) -> Vec<(String, bool)> {
+    fn names(entries: Vec<&OfferedEntry>) -> Vec<(String, bool)> {
         entries.iter().map(|entry| (entry.name(), entry.is_deleted)).collect()
     }
 
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn junk_that_was_deleted_drops_out_of_a_merged_batch_and_the_follower_skips_such_images_until_it_has_caught_up() {
+    fn junk_that_was_deleted_drops_out_of_a_merged_batch_and_the_replica_skips_such_images_until_it_has_caught_up() {
         let mut batch = Batch::new();
         batch.add(&step(1, "junk live=junk"), None);
         batch.merge_until(3);

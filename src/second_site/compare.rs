@@ -12,7 +12,7 @@ use flotilla_storage::StorageError;
 use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
-use super::protocol::{EntryKey, FormerImage, FormerItems, SiteInfo, SourceDocuments, SourceEntry, SourceInventory};
+use super::protocol::{EntryKey, FormerImage, FormerItems, OfferedDocuments, OfferedEntry, OfferedInventory, SiteInfo};
 use crate::process::blocking::blocking;
 
 /// The most documents that one request asks the primary about. With the longest names, they fit into its body.
@@ -21,9 +21,9 @@ const ASKED_DOCUMENTS_MAX: usize = 1000;
 /// A tag or manifest that differs between the sites.
 pub(super) struct Difference {
     /// The change that makes this site equal to the primary.
-    pub(super) change: SourceEntry,
+    pub(super) change: OfferedEntry,
     /// The tag or manifest that this site would lose by the change, if any.
-    pub(super) lost: Option<SourceEntry>,
+    pub(super) lost: Option<OfferedEntry>,
     /// Whether the primary had the lost image before this site did, and has replaced or deleted it since.
     pub(super) is_outdated: bool,
 }
@@ -36,7 +36,7 @@ pub(super) struct ComparedPage {
     /// A repository in which the primary has images, but that is a cache here.
     pub(super) left_out: Option<RepositoryName>,
     /// The last entry that was compared; `None` at the end.
-    pub(super) last: Option<SourceEntry>,
+    pub(super) last: Option<OfferedEntry>,
 }
 
 /// A comparison of the images of two sites.
@@ -44,7 +44,7 @@ pub(super) struct Comparison<'a> {
     pub(super) link: &'a SiteLink,
     pub(super) here: &'a Offer,
     /// The description of the primary from before the comparison.
-    pub(super) source: &'a SiteInfo,
+    pub(super) primary: &'a SiteInfo,
     /// Whether to ask the primary if it has had the images that this site would lose, which sets
     /// [`Difference::is_outdated`].
     pub(super) checks_history: bool,
@@ -52,22 +52,22 @@ pub(super) struct Comparison<'a> {
 
 impl Comparison<'_> {
     /// Compares the next page of entries after `after`.
-    pub(super) async fn next_page(&self, after: Option<&SourceEntry>) -> Result<ComparedPage, FollowError> {
+    pub(super) async fn next_page(&self, after: Option<&OfferedEntry>) -> Result<ComparedPage, FollowError> {
         let mut query = Vec::new();
         if let Some(entry) = after {
             query.push(("after", entry.name()));
         }
-        let SourceInventory { entries } = self.link.get_json("inventory", None, &query).await?;
+        let OfferedInventory { entries } = self.link.get_json("inventory", None, &query).await?;
 
         let here = self.here.clone();
-        let after = after.map(SourceEntry::key);
+        let after = after.map(OfferedEntry::key);
         if !is_valid_page(&entries, after.as_ref(), &here.scope) {
             return Err(FollowError::Temporary(
-                "the source has sent a list that does not match the request".to_owned(),
+                "the primary has sent a list that does not match the request".to_owned(),
             ));
         }
 
-        let their_caches = self.source.caches();
+        let their_caches = self.primary.caches();
         let mut page = blocking(move || compare_page(&here, after, entries, &their_caches)).await??;
         if self.checks_history {
             self.mark_outdated(&mut page.differences).await?;
@@ -82,7 +82,7 @@ impl Comparison<'_> {
             return Ok(());
         }
         let registry = self.here.registry.clone();
-        let describe = move |SourceEntry { repository, tag, digest, .. }| {
+        let describe = move |OfferedEntry { repository, tag, digest, .. }| {
             let time_ms = registry.manifest(&repository, &digest)?.map_or(0, |record| record.time_ms);
             Ok::<_, StorageError>(FormerImage { repository, tag, digest, time_ms })
         };
@@ -97,8 +97,8 @@ impl Comparison<'_> {
 }
 
 /// Whether a page of the primary's inventory begins after `after`, is strictly ascending, and stays within the scope.
-fn is_valid_page(entries: &[SourceEntry], after: Option<&EntryKey>, scope: &FollowScope) -> bool {
-    let keys = after.cloned().into_iter().chain(entries.iter().map(SourceEntry::key));
+fn is_valid_page(entries: &[OfferedEntry], after: Option<&EntryKey>, scope: &FollowScope) -> bool {
+    let keys = after.cloned().into_iter().chain(entries.iter().map(OfferedEntry::key));
     let is_ascending = keys.is_sorted_by(|key, next| key < next);
     is_ascending && entries.iter().all(|entry| scope.covers(entry.repository.as_str()))
 }
@@ -107,15 +107,15 @@ fn is_valid_page(entries: &[SourceEntry], after: Option<&EntryKey>, scope: &Foll
 fn compare_page(
     here: &Offer,
     after: Option<EntryKey>,
-    theirs: Vec<SourceEntry>,
+    theirs: Vec<OfferedEntry>,
     their_caches: &FollowScope,
 ) -> Result<ComparedPage, StorageError> {
     let own = here.inventory(after)?;
 
     // Both pages are cut where the first of them ends. Beyond that key, only one side is known.
     let last = theirs.last().into_iter().chain(own.last()).min_by_key(|entry| entry.key()).cloned();
-    let end = last.as_ref().map(SourceEntry::key);
-    let is_within_page = |entry: &SourceEntry| Some(entry.key()) <= end;
+    let end = last.as_ref().map(OfferedEntry::key);
+    let is_within_page = |entry: &OfferedEntry| Some(entry.key()) <= end;
     let mut theirs = VecDeque::from_iter(theirs.into_iter().take_while(is_within_page));
     let mut own = VecDeque::from_iter(own.into_iter().take_while(is_within_page));
 
@@ -123,7 +123,7 @@ fn compare_page(
     own.retain(|entry| !their_caches.covers(entry.repository.as_str()));
 
     let own_caches = here.caches()?;
-    let is_cache = |entry: &SourceEntry| own_caches.covers(entry.repository.as_str());
+    let is_cache = |entry: &OfferedEntry| own_caches.covers(entry.repository.as_str());
     let left_out = theirs.iter().find(|entry| is_cache(entry)).map(|entry| entry.repository.clone());
     theirs.retain(|entry| !is_cache(entry));
 
@@ -136,12 +136,12 @@ fn compare_page(
 /// Walks through two sorted lists side by side, and returns where they differ. Does blocking I/O.
 fn differences(
     here: &Offer,
-    mut their_entries: VecDeque<SourceEntry>,
-    mut own_entries: VecDeque<SourceEntry>,
+    mut their_entries: VecDeque<OfferedEntry>,
+    mut own_entries: VecDeque<OfferedEntry>,
 ) -> Result<Vec<Difference>, StorageError> {
     let registry = &here.registry;
     let mut found = Vec::new();
-    while let Some(key) = their_entries.front().into_iter().chain(own_entries.front()).map(SourceEntry::key).min() {
+    while let Some(key) = their_entries.front().into_iter().chain(own_entries.front()).map(OfferedEntry::key).min() {
         let theirs = their_entries.pop_front_if(|entry| entry.key() == key);
         let own = own_entries.pop_front_if(|entry| entry.key() == key);
         let Some(own) = own else {
@@ -156,7 +156,7 @@ fn differences(
         // An image is no loss if the primary has already deleted it, or if it is left over from a cache.
         let is_dispensable = is_postponed || registry.is_fetched(&own.repository, &own.digest)?;
 
-        let change = theirs.unwrap_or_else(|| SourceEntry { is_deleted: true, ..own.clone() });
+        let change = theirs.unwrap_or_else(|| OfferedEntry { is_deleted: true, ..own.clone() });
         if change.is_deleted || change.digest != own.digest {
             let lost = if is_dispensable { None } else { Some(own) };
             found.push(Difference { change, lost, is_outdated: false });
@@ -190,7 +190,7 @@ pub(super) struct DocumentDifferences {
 
 impl DocumentDifferences {
     /// Compares the documents here with a list of the primary.
-    pub(super) async fn of(link: &SiteLink, here: &Offer, theirs: &SourceDocuments) -> Result<Self, FollowError> {
+    pub(super) async fn of(link: &SiteLink, here: &Offer, theirs: &OfferedDocuments) -> Result<Self, FollowError> {
         let offer = here.clone();
         let mut own = blocking(move || offer.digests()).await??;
         own.retain(|name, digest| theirs.digests.get(name) != Some(digest));
@@ -231,7 +231,7 @@ impl DocumentDifferences {
     }
 
     /// Fills `deleted_here`. Deleting a user or robot ends its secrets at both sites, so those need no question.
-    async fn find_deleted_here(&mut self, here: &Offer, theirs: &SourceDocuments) -> Result<(), FollowError> {
+    async fn find_deleted_here(&mut self, here: &Offer, theirs: &OfferedDocuments) -> Result<(), FollowError> {
         let offer = here.clone();
         let mut listed = theirs.digests.clone();
         listed.retain(|name, _| {
@@ -288,14 +288,14 @@ pub(super) fn image_loss(differences: &[Difference], scope: &FollowScope) -> Opt
         .filter(|entry| scope.covers(entry.repository.as_str()));
     // A tag is a better example than a digest.
     let example = lost.min_by_key(|entry| entry.tag.is_none())?;
-    Some(format!("this site has images that the source lacks, such as {}", example.name()))
+    Some(format!("this site has images that the primary lacks, such as {}", example.name()))
 }
 
 /// The question for a person if following would lose a version of an account.
 pub(super) async fn account_loss(
     link: &SiteLink,
     here: &Offer,
-    source: &SiteInfo,
+    primary: &SiteInfo,
 ) -> Result<Option<String>, FollowError> {
     if !here.has_accounts {
         return Ok(None);
@@ -304,7 +304,7 @@ pub(super) async fn account_loss(
     let differences = DocumentDifferences::of(link, here, &theirs).await?;
     let mut lost = differences.replaced.first().or(differences.changed_and_deleted.first());
     // If the sites have never switched, this one has only deleted its own documents to make way for the copies.
-    if source.lead().number > 0 {
+    if primary.lead().number > 0 {
         lost = lost.or(differences.deleted_here.first());
     }
     Ok(lost.map(|name| format!("this site has accounts or rules that differ, such as {name}")))
@@ -314,9 +314,9 @@ pub(super) async fn account_loss(
 pub(super) async fn first_loss(
     link: &SiteLink,
     here: &Offer,
-    source: &SiteInfo,
+    primary: &SiteInfo,
 ) -> Result<Option<String>, FollowError> {
-    let comparison = Comparison { link, here, source, checks_history: true };
+    let comparison = Comparison { link, here, primary, checks_history: true };
     let mut after = None;
     loop {
         let page = comparison.next_page(after.as_ref()).await?;
@@ -325,7 +325,7 @@ pub(super) async fn first_loss(
         }
         after = page.last;
         if after.is_none() {
-            return account_loss(link, here, source).await;
+            return account_loss(link, here, primary).await;
         }
     }
 }

@@ -20,7 +20,7 @@ use super::compare::DocumentDifferences;
 use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
-use super::protocol::{SourceDocuments, SourceEnded, TEXTS_MAX};
+use super::protocol::{OfferedDocuments, OfferedRevocations, TEXTS_MAX};
 use super::team_retention::TeamRetention;
 use super::team_robots::{OwnAccess, SparedRobots, spare_own_tokens};
 use crate::documents::block::Block;
@@ -43,7 +43,7 @@ const MIRRORED: SecretTerms = SecretTerms { origin: AccountOrigin::Mirrored, rev
 /// Which documents a site copies from the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Selection {
-    /// Only what restricts access: new blocks, ended secrets and revoked keys. This is safe whichever site is ahead.
+    /// Only what restricts access: new blocks, revoked secrets and revoked keys. This is safe whichever site is ahead.
     Restrictions,
     /// All accounts and blocks, including their deletions.
     Everything,
@@ -74,8 +74,8 @@ struct CopiedRevisions {
 pub(super) struct DocumentCopier {
     /// What the last successful round was based on; `None` before the first.
     last_round: Option<CopiedRevisions>,
-    /// The revision of the other site up to which its ended secrets have been copied.
-    ended: Option<u64>,
+    /// The revision of the other site up to which its revoked secrets have been copied.
+    revocations: Option<u64>,
     spared: SparedRobots,
     uncopied: UncopiedDocuments,
 }
@@ -121,13 +121,13 @@ impl DocumentCopier {
         listed.digests.retain(|name, _| here.offers_document(name));
         let round = CopyRound { site, record: site.reread(record)?, link, here, read_at };
 
-        // Ended secrets are copied after the list and before the texts, so that no account here is newer than the
-        // records of its ended secrets.
+        // Revoked secrets are copied after the list and before the texts, so that no account here is newer than the
+        // records of its revoked secrets.
         if round.here.has_accounts
-            && (self.ended != Some(listed.ended) || round.have_changed(self.spared.clone()).await?)
+            && (self.revocations != Some(listed.revocations) || round.have_changed(self.spared.clone()).await?)
         {
             self.spared = round.copy_revoked_secrets().await?;
-            self.ended = Some(listed.ended);
+            self.revocations = Some(listed.revocations);
         }
         if selection == Selection::Everything {
             self.uncopied = round.mirror(listed).await?;
@@ -175,13 +175,13 @@ impl CopyRound<'_> {
         Ok(blocking(move || spared.have_changed(&here, &follow)).await??)
     }
 
-    /// Adds the other site's records of ended secrets to those here, page by page. Returns the robots of this site for
+    /// Adds the other site's records of revoked secrets to those here, page by page. Returns the robots of this site for
     /// which some were left out.
     async fn copy_revoked_secrets(&self) -> Result<SparedRobots, FollowError> {
         let mut spared = SparedRobots { names: BTreeSet::new(), read_at: self.read_at };
         let mut after = String::new();
         while !Bug::IgnoreEndedSecrets.is_planted() {
-            let SourceEnded { accounts, by_owners } =
+            let OfferedRevocations { accounts, by_owners } =
                 self.link.get_json("ended", None, &[("after", after.clone())]).await?;
             match accounts.keys().next_back() {
                 Some(last) if *last > after => after.clone_from(last),
@@ -192,19 +192,19 @@ impl CopyRound<'_> {
             let here = self.here.clone();
             let follow = self.record.name.clone();
             let read = move || {
-                let mut ended = new_records(&here.registry, accounts)?;
-                let robots = spare_own_tokens(&here, &follow, &by_owners, &mut ended)?;
-                Ok::<_, StorageError>((ended, robots))
+                let mut revocations = new_records(&here.registry, accounts)?;
+                let robots = spare_own_tokens(&here, &follow, &by_owners, &mut revocations)?;
+                Ok::<_, StorageError>((revocations, robots))
             };
-            let (ended, robots) = blocking(read).await??;
+            let (revocations, robots) = blocking(read).await??;
             spared.names.extend(robots);
-            if ended.is_empty() {
+            if revocations.is_empty() {
                 continue;
             }
 
-            let mut change = AccountsChange { terms: MIRRORED, ended, ..AccountsChange::default() };
+            let mut change = AccountsChange { terms: MIRRORED, revocations, ..AccountsChange::default() };
             // People read the revocations through the document `revocations`, so it has to exist.
-            let has_revocations = change.ended.values().any(|record| record.revoked_ms > 0);
+            let has_revocations = change.revocations.values().any(|record| record.revoked_ms > 0);
             let here = self.here.clone();
             if has_revocations && blocking(move || here.stored_text(&revocations_name())).await??.is_none() {
                 let text = Some(NO_REVOCATIONS.to_owned());
@@ -216,7 +216,7 @@ impl CopyRound<'_> {
     }
 
     /// Adds the blocks that are missing here, unless this site has lifted them since they were made.
-    async fn add_blocks(&self, listed: &SourceDocuments) -> Result<(), FollowError> {
+    async fn add_blocks(&self, listed: &OfferedDocuments) -> Result<(), FollowError> {
         let here = self.here.clone();
         let own = blocking(move || here.digests()).await??;
         let mut wanted = Vec::new();
@@ -230,7 +230,7 @@ impl CopyRound<'_> {
 
     /// Adds the scanner keys of the other site, which only lists them if the accounts are copied. Otherwise, notes those that
     /// still work here although that site has retired them.
-    async fn copy_scanner_keys(&self, listed: &SourceDocuments, selection: Selection) -> Result<(), FollowError> {
+    async fn copy_scanner_keys(&self, listed: &OfferedDocuments, selection: Selection) -> Result<(), FollowError> {
         if self.here.has_accounts
             && let Some(text) = listed.scanner.clone()
         {
@@ -262,7 +262,7 @@ impl CopyRound<'_> {
     }
 
     /// Makes the documents here equal to those in the list. Returns the exceptions.
-    async fn mirror(&self, listed: SourceDocuments) -> Result<UncopiedDocuments, FollowError> {
+    async fn mirror(&self, listed: OfferedDocuments) -> Result<UncopiedDocuments, FollowError> {
         let here = self.here.clone();
         let name = self.record.name.clone();
         let read = move || {
@@ -322,7 +322,7 @@ impl CopyRound<'_> {
     async fn restored_but_deleted(
         &self,
         own: &BTreeMap<DocumentName, Digest>,
-        listed: &SourceDocuments,
+        listed: &OfferedDocuments,
     ) -> Result<Vec<DocumentName>, FollowError> {
         let here = self.here.clone();
         let unlisted = own.keys().filter(|name| !listed.digests.contains_key(name)).cloned().collect();
@@ -361,7 +361,7 @@ impl CopyRound<'_> {
     async fn put_all(
         &self,
         names: &[DocumentName],
-        listed: &SourceDocuments,
+        listed: &OfferedDocuments,
         copies: &BTreeSet<DocumentName>,
         selection: Selection,
     ) -> Result<UncopiedDocuments, FollowError> {
@@ -404,7 +404,7 @@ impl CopyRound<'_> {
     }
 
     /// Fetches the other site's versions of some documents, as far as they still exist.
-    async fn fetch(&self, names: &[DocumentName], listed: &SourceDocuments) -> Result<Vec<OtherVersion>, FollowError> {
+    async fn fetch(&self, names: &[DocumentName], listed: &OfferedDocuments) -> Result<Vec<OtherVersion>, FollowError> {
         let mut versions = Vec::new();
         for chunk in names.chunks(TEXTS_MAX) {
             let mut fetched = self.link.documents(chunk).await?;
@@ -428,7 +428,7 @@ impl CopyRound<'_> {
     async fn put_team_robots(
         &self,
         robots: Vec<Document>,
-        listed: &SourceDocuments,
+        listed: &OfferedDocuments,
         copies: &BTreeSet<DocumentName>,
     ) -> Result<Vec<(DocumentName, String)>, FollowError> {
         if robots.is_empty() {
@@ -455,14 +455,14 @@ impl CopyRound<'_> {
         Ok(refused)
     }
 
-    async fn put(&self, documents: Vec<Document>, listed: &SourceDocuments) -> Result<(), FollowError> {
+    async fn put(&self, documents: Vec<Document>, listed: &OfferedDocuments) -> Result<(), FollowError> {
         for part in in_changes(documents, DOCUMENTS_PER_ENTRY) {
             self.change(part, Vec::new(), listed).await?;
         }
         Ok(())
     }
 
-    async fn delete(&self, names: Vec<DocumentName>, listed: &SourceDocuments) -> Result<(), FollowError> {
+    async fn delete(&self, names: Vec<DocumentName>, listed: &OfferedDocuments) -> Result<(), FollowError> {
         for part in names.chunks(DOCUMENTS_PER_ENTRY) {
             self.change(Vec::new(), part.to_vec(), listed).await?;
         }
@@ -474,7 +474,7 @@ impl CopyRound<'_> {
         &self,
         put: Vec<Document>,
         deleted: Vec<DocumentName>,
-        listed: &SourceDocuments,
+        listed: &OfferedDocuments,
     ) -> Result<(), FollowError> {
         let names = put.iter().map(|document| &document.name).chain(&deleted);
         let origins = names.map(|name| (name.clone(), self.origin(name, listed))).collect();
@@ -485,7 +485,7 @@ impl CopyRound<'_> {
     }
 
     /// The origin to record for the copy of a document.
-    fn origin(&self, name: &DocumentName, listed: &SourceDocuments) -> CopyOrigin {
+    fn origin(&self, name: &DocumentName, listed: &OfferedDocuments) -> CopyOrigin {
         let is_first = matches!(self.record.role, FollowRole::Following | FollowRole::Joining(_))
             && self.record.position.is_none();
         if !is_first && let Some(origin) = listed.origins.get(name) {
@@ -551,7 +551,7 @@ impl OtherVersion {
     }
 }
 
-/// The parts of the other site's records of ended secrets that are new here. Does blocking I/O.
+/// The parts of the other site's records of revoked secrets that are new here. Does blocking I/O.
 fn new_records(registry: &Registry, offered: RevocationRecords) -> Result<RevocationRecords, StorageError> {
     let mut found = RevocationRecords::new();
     for (account, RevocationRecord { revoked_ms, mut fingerprints }) in offered {

@@ -12,7 +12,7 @@ use super::status::FollowStatus;
 use super::switch::POLL_EVERY;
 use super::{Declared, FIRST_ANSWER_WITHIN, SecondSites};
 
-/// How long a change waits for the check of its primary. A source that does not answer becomes a problem later.
+/// How long a change waits for the check of its primary. A primary that does not answer becomes a problem later.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl SecondSites {
@@ -26,7 +26,7 @@ impl SecondSites {
             if let Some(record) = declared.in_effect() {
                 let status = self.status(record).ok()?;
                 if record.role == FollowRole::Following {
-                    return match timeout(CHECK_TIMEOUT, self.check_source(&declared)).await.ok()? {
+                    return match timeout(CHECK_TIMEOUT, self.check_primary(&declared)).await.ok()? {
                         Ok(warning) => warning,
                         Err(error) => Some(format!("nothing is copied for now: {}", error.shown())),
                     };
@@ -44,8 +44,8 @@ impl SecondSites {
         Some(warning)
     }
 
-    /// Asks the source of a document that follows. Returns a warning if an entry of `repositories` matches nothing there.
-    async fn check_source(&self, declared: &Declared) -> Result<Option<String>, FollowError> {
+    /// Asks the primary of a document that follows. Returns a warning if an entry of `repositories` matches nothing there.
+    async fn check_primary(&self, declared: &Declared) -> Result<Option<String>, FollowError> {
         let link = self.link(declared.follow.content.clone()).await?;
         if link.site(None).await?.cluster == link.own {
             return Ok(Some(format!("nothing is copied: {FOLLOWS_ITSELF}")));

@@ -25,7 +25,7 @@ pub(crate) enum FollowError {
     #[error("{0}")]
     Gone(String),
     /// The changes after the replica's position cannot be applied in order. The replica compares everything again.
-    #[error("the source has forgotten changes that are missing here")]
+    #[error("the primary has forgotten changes that are missing here")]
     Gap,
     /// Continuing could lose data. The replica stops until a person decides.
     #[error("{0}")]

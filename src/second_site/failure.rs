@@ -19,7 +19,7 @@ pub(super) struct FailedRequest<'a> {
     /// The id of this site's cluster.
     pub(super) own: Uuid,
     /// The id that the other cluster has had so far, if this site follows it.
-    pub(super) source: Option<Uuid>,
+    pub(super) primary: Option<Uuid>,
     pub(super) has_login: bool,
 }
 
@@ -56,7 +56,7 @@ impl FailedRequest<'_> {
                 "{site} is this cluster itself: put an address into `urls` that always leads to the other site"
             )),
             StatusCode::UNAUTHORIZED if self.is_challenge_of_stranger(headers) => FollowError::Denied(format!(
-                "{site} {PRIMARY_REPLACED} (if `urls` names the wrong site, correct that; if the source has lost its data, \
+                "{site} {PRIMARY_REPLACED} (if `urls` names the wrong site, correct that; if the primary has lost its data, \
                  `flotilla follow take-over` keeps this site's copy)"
             )),
             StatusCode::UNAUTHORIZED if self.has_login => FollowError::Denied(format!(
@@ -89,9 +89,9 @@ impl FailedRequest<'_> {
 
     /// Whether a refused login comes from another cluster than the one that this site has followed.
     fn is_challenge_of_stranger(&self, headers: &HeaderMap) -> bool {
-        match (self.source, challenging_cluster(headers)) {
+        match (self.primary, challenging_cluster(headers)) {
             // A node that has not joined its cluster yet has no id to name.
-            (Some(source), Some(cluster)) => cluster != source && !cluster.is_nil(),
+            (Some(primary), Some(cluster)) => cluster != primary && !cluster.is_nil(),
             _ => false,
         }
     }
@@ -134,7 +134,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(WWW_AUTHENTICATE, challenge.parse().unwrap());
             let body = json!({"errors": [{"message": "wrong name or password"}]});
-            let request = FailedRequest { site: "https://a", own: OWN, source: Some(Uuid::from_u128(2)), has_login };
+            let request = FailedRequest { site: "https://a", own: OWN, primary: Some(Uuid::from_u128(2)), has_login };
             let error = request.refused(StatusCode::UNAUTHORIZED, &headers, &body);
             assert!(matches!(error, FollowError::Denied(_)), "{error}");
             error.to_string()
@@ -147,8 +147,8 @@ mod tests {
     }
 
     #[test]
-    fn no_answer_of_a_proxy_stops_a_follower() {
-        let request = FailedRequest { site: "http://a", own: OWN, source: None, has_login: true };
+    fn no_answer_of_a_proxy_stops_a_replica() {
+        let request = FailedRequest { site: "http://a", own: OWN, primary: None, has_login: true };
         for (status, words) in [(308, "redirects"), (401, "login of its own"), (410, "`urls`"), (502, "nodes run")] {
             let error = request.refused(StatusCode::from_u16(status).unwrap(), &HeaderMap::new(), &Value::Null);
             assert!(matches!(&error, FollowError::Temporary(reason) if reason.contains(words)), "{error}");

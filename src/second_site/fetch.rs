@@ -21,7 +21,7 @@ use uuid::Uuid;
 use super::backlog::ReplicaTask;
 use super::error::FollowError;
 use super::link::{interrupted, read_response};
-use super::protocol::{EntryKey, SourceEntry, SourceManifest};
+use super::protocol::{EntryKey, OfferedEntry, OfferedManifest};
 use super::replica::{PARALLEL, PartialBlob, Replica};
 use crate::blobs::{ReplicaSource, Replication, StagingWriter};
 use crate::process::blocking::blocking;
@@ -59,7 +59,7 @@ enum WantedKind {
 impl Wanted {
     /// What an entry needs. `default_origin` is used if the entry has no origin. With `needs_all_blobs`, a manifest
     /// that is here without some of its blobs is completed.
-    pub(super) fn of(entry: &SourceEntry, default_origin: CopyOrigin, needs_all_blobs: bool) -> Self {
+    pub(super) fn of(entry: &OfferedEntry, default_origin: CopyOrigin, needs_all_blobs: bool) -> Self {
         let kind = if entry.is_blob {
             WantedKind::LateBlob { size_bytes: entry.bytes }
         } else if needs_all_blobs {
@@ -101,7 +101,7 @@ impl Replica {
                 // No change depends on a late blob.
                 Err(FollowError::Gone(_)) if matches!(wanted.kind, WantedKind::LateBlob { .. }) => Ok(()),
                 Err(FollowError::Gone(_)) => {
-                    Err(FollowError::Gone(format!("the source no longer has {repository}@{digest}")))
+                    Err(FollowError::Gone(format!("the primary no longer has {repository}@{digest}")))
                 }
                 Err(error @ (FollowError::Temporary(_) | FollowError::Refused(_))) => {
                     Err(FollowError::Temporary(format!("cannot copy {repository}@{digest}: {error}")))
@@ -142,7 +142,7 @@ impl Replica {
                 }
             }
             let query = [("repository", repository.to_string()), ("digest", digest.to_string())];
-            let SourceManifest { media_type, content, time_ms, blobs, children, is_partial, is_private } =
+            let OfferedManifest { media_type, content, time_ms, blobs, children, is_partial, is_private } =
                 match self.link.get_json("manifest", None, &query).await {
                     Err(FollowError::Gone(_)) if registry.manifest(repository, digest)?.is_some() => return Ok(()),
                     answer => answer?,
@@ -166,7 +166,7 @@ impl Replica {
                 return Ok(());
             }
 
-            let bytes = STANDARD.decode(content).context("the source has sent a damaged manifest")?;
+            let bytes = STANDARD.decode(content).context("the primary has sent a damaged manifest")?;
             let command = |put| {
                 let action = FollowAction::StoreCopy { put, time_ms, is_partial, origin: wanted.origin.clone() };
                 self.site.command(&self.record.name, self.record.since, action)
@@ -203,7 +203,7 @@ impl Replica {
         let mut entries = backlog.steps.iter().take(ORIGIN_WITHIN).flat_map(|step| &step.entries);
         let pushed =
             entries.find(|entry| entry.digest == digest && entry.repository == index.repository && !entry.is_deleted);
-        let origin = pushed.and_then(SourceEntry::origin).unwrap_or_else(|| index.origin.clone());
+        let origin = pushed.and_then(OfferedEntry::origin).unwrap_or_else(|| index.origin.clone());
         Wanted { digest, origin, ..index.clone() }
     }
 
@@ -374,5 +374,5 @@ impl Replica {
 }
 
 fn damaged(digest: Digest) -> FollowError {
-    FollowError::Temporary(format!("the source has sent something other than {digest}"))
+    FollowError::Temporary(format!("the primary has sent something other than {digest}"))
 }

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::error::FollowError;
 use super::failure::FailedRequest;
 use super::protocol::{
-    FormerAnswers, FormerItems, ReplicaQuery, SiteInfo, SiteTerms, SourceChanges, SourceDocuments, SourceInventory,
+    FormerAnswers, FormerItems, OfferedChanges, OfferedDocuments, OfferedInventory, ReplicaQuery, SiteInfo, SiteTerms,
     TOO_OLD,
 };
 use super::status::FollowStatus;
@@ -30,7 +30,7 @@ use crate::documents::authorities;
 use crate::documents::follow::Follow;
 use crate::process::blocking::blocking;
 use crate::process::outgoing::{self, NoLinkLocal};
-use crate::registry::other_clusters::replicas::FollowerReport;
+use crate::registry::other_clusters::replicas::ReplicaReport;
 use crate::values::{lenient, secret_file, text};
 
 /// How long a connection may take to open.
@@ -47,7 +47,7 @@ const RESPONSE_MAX: usize = 64 << 20;
 struct ReplicaProgress {
     /// How far the replica is behind; `None` for a site that only asks who leads.
     lag_seconds: Option<u64>,
-    /// The revision of the source that the replica's tags equal, if any.
+    /// The revision of the primary that the replica's tags equal, if any.
     revision: Option<u64>,
     /// The revision of the primary up to which its blocks have been copied.
     blocks_revision: u64,
@@ -78,8 +78,8 @@ pub(super) struct SiteLink {
     /// The level of this cluster's state.
     pub(super) level: u32,
     /// The id that the other cluster must have; `None` accepts any cluster.
-    pub(super) source: Option<Uuid>,
-    /// The latest point that must be part of the other cluster's history. It is only updated while `source` is set.
+    pub(super) primary: Option<Uuid>,
+    /// The latest point that must be part of the other cluster's history. It is only updated while `primary` is set.
     known: Mutex<Option<HistoryMark>>,
     /// The request for reports in the last answer.
     report_request: Mutex<Option<ReportRequest>>,
@@ -112,7 +112,7 @@ impl SiteLink {
             follow,
             own,
             level,
-            source: None,
+            primary: None,
             known: Mutex::default(),
             report_request: Mutex::default(),
             report_request_changed: Notify::new(),
@@ -125,11 +125,11 @@ impl SiteLink {
 
     /// Makes all further requests demand the cluster and the history that a record has followed.
     pub(super) fn require_primary_of(&mut self, record: &FollowRecord) {
-        self.source = record.source;
+        self.primary = record.primary;
         *self.known.get_mut() = record.standing.known;
     }
 
-    /// The latest point in the history of the source that any answer has come from.
+    /// The latest point in the history of the primary that any answer has come from.
     pub(super) fn known(&self) -> Option<HistoryMark> {
         *self.known.lock()
     }
@@ -173,7 +173,7 @@ impl SiteLink {
     }
 
     /// Asks for the changes after a position. With `may_wait`, the primary waits a few seconds for something new.
-    pub(super) async fn changes(&self, after: PrimaryPosition, may_wait: bool) -> Result<SourceChanges, FollowError> {
+    pub(super) async fn changes(&self, after: PrimaryPosition, may_wait: bool) -> Result<OfferedChanges, FollowError> {
         let asked = self.report_request().map_or(0, |request| request.revision);
         let mut query = self.query(Some(after));
         if !may_wait {
@@ -182,15 +182,15 @@ impl SiteLink {
         }
         let fill = |request: RequestBuilder| request.query(&query).query(&[("asked", asked)]);
         let response = self.send(Method::GET, "api/v1/source/changes", fill).await?;
-        let changes: SourceChanges = parse_json(response).await?;
-        self.remember_terms(self.source.unwrap_or_default(), &changes.terms)?;
+        let changes: OfferedChanges = parse_json(response).await?;
+        self.remember_terms(self.primary.unwrap_or_default(), &changes.terms)?;
         Ok(changes)
     }
 
     /// Fetches the texts of the named documents, or lists all documents if `names` is empty.
-    pub(super) async fn documents(&self, names: &[DocumentName]) -> Result<SourceDocuments, FollowError> {
+    pub(super) async fn documents(&self, names: &[DocumentName]) -> Result<OfferedDocuments, FollowError> {
         let query = Vec::from_iter(names.iter().map(|name| ("name", name.to_string())));
-        let mut documents: SourceDocuments = self.get_json("documents", None, &query).await?;
+        let mut documents: OfferedDocuments = self.get_json("documents", None, &query).await?;
         documents.digests.extend(documents.retention.take().unwrap_or_default());
         self.remember_mark(documents.known);
         Ok(documents)
@@ -200,7 +200,7 @@ impl SiteLink {
     pub(super) async fn has_images(&self, pattern: &str) -> Result<bool, FollowError> {
         let query = ReplicaQuery { repositories: pattern.to_owned(), ..self.query(None) };
         let response = self.send(Method::GET, "api/v1/source/inventory", |request| request.query(&query)).await?;
-        let SourceInventory { entries } = parse_json(response).await?;
+        let OfferedInventory { entries } = parse_json(response).await?;
         Ok(!entries.is_empty())
     }
 
@@ -212,14 +212,14 @@ impl SiteLink {
         let answers: FormerAnswers = parse_json(response).await?;
         if answers.images.len() != items.images.len() || answers.documents.len() != items.documents.len() {
             return Err(FollowError::Temporary(
-                "the source has sent a list that does not match the request".to_owned(),
+                "the primary has sent a list that does not match the request".to_owned(),
             ));
         }
         Ok(answers)
     }
 
     /// Sends a report that answers the primary's request from the revision `asked`.
-    pub(super) async fn report(&self, report: &FollowerReport, asked: u64) -> Result<(), FollowError> {
+    pub(super) async fn report(&self, report: &ReplicaReport, asked: u64) -> Result<(), FollowError> {
         let query = ReplicaQuery { reported: Some(asked), ..self.query(None) };
         self.send(Method::PUT, "api/v1/source/report", |request| request.query(&query).json(report)).await?;
         self.progress.lock().reported = asked;
@@ -251,10 +251,10 @@ impl SiteLink {
         let known = self.known();
         let progress = self.progress.lock();
         ReplicaQuery {
-            follower: self.own,
+            replica: self.own,
             repositories: self.follow.scope.0.join(","),
             accounts: self.follow.copies_accounts,
-            source: self.source,
+            primary: self.primary,
             revision: position.map(|position| position.revision),
             changed_ms: position.map(|position| position.changed_ms),
             level: Some(self.level),
@@ -287,7 +287,7 @@ impl SiteLink {
         let Some(mark) = mark else { return };
         let mut known = self.known.lock();
         let is_later = known.is_none_or(|known| mark.position.revision > known.position.revision);
-        if self.source.is_some() && is_later {
+        if self.primary.is_some() && is_later {
             *known = Some(mark);
         }
     }
@@ -328,7 +328,8 @@ impl SiteLink {
             if let Some(SiteLogin { name, token }) = &login {
                 request = request.basic_auth(name, Some(token));
             }
-            let failed = FailedRequest { site: &site, own: self.own, source: self.source, has_login: login.is_some() };
+            let failed =
+                FailedRequest { site: &site, own: self.own, primary: self.primary, has_login: login.is_some() };
             reason = match request.send().await {
                 Ok(response) if response.status().is_success() => return Ok(response),
                 Ok(response) => match error_of_response(&failed, response).await {

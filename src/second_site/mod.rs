@@ -1,7 +1,7 @@
 //! A second site: this cluster copies repositories of another one, and knows up to which revision (docs/adr/0027 and
 //! 0030).
 //!
-//! The site that copies is the *replica*, and the other site is its *source*. A site *leads* if it takes the pushes.
+//! The site that copies is the *replica*, and the other site is its *primary*. A site *leads* if it takes the pushes.
 //! These are roles of whole sites; the node that leads a cluster is called the *Raft leader* here.
 //!
 //! The primary answers in `api/source.rs`, from what [`offer`] reads. On this site's Raft leader, [`worker`] starts the
@@ -217,7 +217,7 @@ impl SecondSites {
         clusters.truncate(saved::CLUSTERS_MAX);
         let caches = terms.caches.clone();
 
-        let has_new_cache = !current.standing.source_caches.includes(&caches.intersection(&current.scope));
+        let has_new_cache = !current.standing.primary_caches.includes(&caches.intersection(&current.scope));
         let has_news = current.role == FollowRole::Following
             && (lead.is_after(&current.lead()) || clusters != current.standing.clusters || has_new_cache);
         if has_news {

@@ -12,8 +12,8 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::protocol::{
-    Claim, ClaimedRole, EntryKey, FormerImage, ReplicaQuery, SiteInfo, SiteTerms, SourceEntry, SourceManifest,
-    SourceOrigin, SourceRevision,
+    Claim, ClaimedRole, EntryKey, FormerImage, OfferedEntry, OfferedManifest, OfferedOrigin, OfferedRevision,
+    ReplicaQuery, SiteInfo, SiteTerms,
 };
 use crate::documents::in_force::Upstreams;
 use crate::documents::settings::Settings;
@@ -45,7 +45,7 @@ pub(crate) struct Offer {
 /// Some whole revisions of the primary.
 pub(crate) struct ChangePage {
     /// The revisions that have changed followed repositories, in order.
-    pub(crate) revisions: Vec<SourceRevision>,
+    pub(crate) revisions: Vec<OfferedRevision>,
     /// The position up to which `revisions` is complete.
     pub(crate) end: PrimaryPosition,
 }
@@ -81,7 +81,7 @@ impl Offer {
     /// Whether any manifest or tag was added after a revision, and did not come from an upstream.
     pub(super) fn has_pushes_after(&self, revision: u64) -> Read<bool> {
         let mut page = self.inventory(None)?;
-        while let Some(last) = page.last().map(SourceEntry::key) {
+        while let Some(last) = page.last().map(OfferedEntry::key) {
             for entry in page.iter().filter(|entry| entry.revision > revision) {
                 if !self.registry.is_fetched(&entry.repository, &entry.digest)? {
                     return Ok(true);
@@ -213,7 +213,7 @@ impl Offer {
     pub(crate) fn site(&self, asked: &ReplicaQuery, revision: u64) -> Read<SiteInfo> {
         // The records are read once, so that no answer mixes the states before and after a switch.
         let records = self.registry.follows()?;
-        let relation = self.relation(&records, asked.follower);
+        let relation = self.relation(&records, asked.replica);
         let exact = relation.filter(|record| record.is_exact && !matches!(record.role, FollowRole::Stopped(_)));
         let has_same_repositories =
             relation.is_some_and(|record| record.scope.includes(&self.scope) && self.scope.includes(&record.scope));
@@ -263,7 +263,7 @@ impl Offer {
     pub(crate) fn terms(&self, all: &[FollowRecord], asked: &ReplicaQuery, revision: u64) -> Read<SiteTerms> {
         let records = Vec::from_iter(all.iter().filter(|record| record.scope.overlaps(&self.scope)));
 
-        // A replica passes on the clusters that report to its own source.
+        // A replica passes on the clusters that report to its own primary.
         let mut clusters = Vec::from_iter(self.registry.report_heads()?.iter().map(|(name, _)| name.name().to_owned()));
         for record in records.iter().filter(|record| record.role.copies()) {
             clusters.extend_from_slice(&record.standing.clusters);
@@ -272,10 +272,10 @@ impl Offer {
         clusters.dedup();
 
         let copies_your_accounts =
-            all.iter().any(|record| record.receives_accounts() && record.source == Some(asked.follower));
+            all.iter().any(|record| record.receives_accounts() && record.primary == Some(asked.replica));
         let following = all.iter().filter(|record| record.role == FollowRole::Following);
         Ok(SiteTerms {
-            claims: records.iter().filter_map(|record| claim(record, all, &self.scope, asked.follower)).collect(),
+            claims: records.iter().filter_map(|record| claim(record, all, &self.scope, asked.replica)).collect(),
             mark: self.mark(revision)?,
             has_your_history: self.has_history(asked, revision)? == Some(true),
             caches: self.caches()?,
@@ -290,7 +290,7 @@ impl Offer {
 
     /// The next whole revisions after a position, up to the applied revision `last` at most.
     pub(crate) fn changes(&self, after: PrimaryPosition, last: u64) -> Read<ChangePage> {
-        let mut revisions = Vec::<SourceRevision>::new();
+        let mut revisions = Vec::<OfferedRevision>::new();
         let mut end = after;
         let mut entry_count = 0;
         let mut read_until = Place::after(after.revision);
@@ -310,7 +310,7 @@ impl Offer {
                 entry_count += 1;
                 match revisions.last_mut().filter(|revision| revision.position == end) {
                     Some(revision) => revision.entries.push(entry),
-                    None => revisions.push(SourceRevision { position: end, entries: vec![entry] }),
+                    None => revisions.push(OfferedRevision { position: end, entries: vec![entry] }),
                 }
             }
             if is_last_page {
@@ -321,7 +321,7 @@ impl Offer {
     }
 
     /// The entry for one change in the history; `None` if the change is not offered.
-    fn entry(&self, place: Place, change: Change) -> Read<Option<SourceEntry>> {
+    fn entry(&self, place: Place, change: Change) -> Read<Option<OfferedEntry>> {
         let Change { what, repository, tag, digest, previous, actor, time_ms, notes } = change;
         let Some(digest) = digest.or(previous) else { return Ok(None) };
         let revision = place.revision;
@@ -353,8 +353,8 @@ impl Offer {
         let site = self.registry.cluster_id()?.unwrap_or_default();
         let time_ms = self.registry.clock_history()?.corrected_ms(revision, time_ms);
         let mut entry =
-            SourceEntry { tag, is_deleted, push, bytes, is_blob, ..SourceEntry::new(repository, digest, revision) };
-        entry.origin = Some(SourceOrigin::new(site, place, &actor, time_ms, notes.provenance));
+            OfferedEntry { tag, is_deleted, push, bytes, is_blob, ..OfferedEntry::new(repository, digest, revision) };
+        entry.origin = Some(OfferedOrigin::new(site, place, &actor, time_ms, notes.provenance));
         entry.deletion = notes.deletion;
         Ok(Some(entry))
     }
@@ -371,7 +371,7 @@ impl Offer {
     }
 
     /// The next page of manifests and tags after `after`, as they are now. The page after the last one is empty.
-    pub(crate) fn inventory(&self, after: Option<EntryKey>) -> Read<Vec<SourceEntry>> {
+    pub(crate) fn inventory(&self, after: Option<EntryKey>) -> Read<Vec<OfferedEntry>> {
         let mut entries = Vec::new();
         let mut next = match after {
             Some(key) => Some(key),
@@ -396,7 +396,7 @@ impl Offer {
 
     /// Adds the next entries of one repository after a key. Returns the key to continue after, if the repository may
     /// have more.
-    fn add_entries(&self, after: &EntryKey, entries: &mut Vec<SourceEntry>) -> Read<Option<EntryKey>> {
+    fn add_entries(&self, after: &EntryKey, entries: &mut Vec<OfferedEntry>) -> Read<Option<EntryKey>> {
         let repository = &after.repository;
 
         // Manifests come before tags, so after a tag there are none left.
@@ -405,7 +405,7 @@ impl Offer {
             for (digest, record) in &manifests {
                 let Some(record) = record else { continue };
                 let bytes = self.size_share(repository, record)?;
-                entries.push(SourceEntry { bytes, ..SourceEntry::new(repository.clone(), *digest, record.revision) });
+                entries.push(OfferedEntry { bytes, ..OfferedEntry::new(repository.clone(), *digest, record.revision) });
             }
             if let Some((last_of_full_page, _)) = manifests.get(PAGE - 1) {
                 return Ok(Some(EntryKey::of_manifest(repository.clone(), *last_of_full_page)));
@@ -414,8 +414,8 @@ impl Offer {
 
         let tags = self.registry.tag_records(repository, after.tag.as_ref(), PAGE)?;
         for (tag, record) in &tags {
-            let entry = SourceEntry::new(repository.clone(), record.digest, record.revision);
-            entries.push(SourceEntry { tag: Some(tag.clone()), push: Some(record.push()), ..entry });
+            let entry = OfferedEntry::new(repository.clone(), record.digest, record.revision);
+            entries.push(OfferedEntry { tag: Some(tag.clone()), push: Some(record.push()), ..entry });
         }
         let last_of_full_page = tags.get(PAGE - 1);
         Ok(last_of_full_page.map(|(tag, _)| EntryKey::of_tag(repository.clone(), tag.clone())))
@@ -424,7 +424,7 @@ impl Offer {
     /// Describes a manifest, even a deleted one that is kept for history. The caller fills in its content.
     ///
     /// Returns `None` if the manifest is not offered, or if it has lost a part that it once had.
-    pub(crate) fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Read<Option<SourceManifest>> {
+    pub(crate) fn manifest(&self, repository: &RepositoryName, digest: &Digest) -> Read<Option<OfferedManifest>> {
         let registry = &self.registry;
         let present = registry.manifest(repository, digest)?;
         let former = registry.readable_former(repository, digest)?;
@@ -471,7 +471,7 @@ impl Offer {
         let media_type = record.media_type.clone();
         let time_ms = record.time_ms;
         let is_private = registry.was_private(repository)?;
-        Ok(Some(SourceManifest {
+        Ok(Some(OfferedManifest {
             media_type,
             content: String::new(),
             time_ms,
@@ -493,7 +493,7 @@ pub(crate) fn depends_on_primary(record: &FollowRecord) -> bool {
 fn is_about(record: &FollowRecord, other: Uuid) -> bool {
     match &record.role {
         FollowRole::Superseded { by, .. } if by.site == other => true,
-        _ => record.source == Some(other),
+        _ => record.primary == Some(other),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The blocks, accounts and ended secrets that a site offers to another one. Everything here does blocking I/O.
+//! The blocks, accounts and revoked secrets that a site offers to another one. Everything here does blocking I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use flotilla_raft::{Actor, DocumentKind, DocumentName, Place, Provenance, actor}
 use flotilla_storage::{Algorithm, Digest, StorageError};
 
 use super::offer::Offer;
-use super::protocol::{EndedByOwners, SourceEnded, SourceOrigin};
+use super::protocol::{OfferedOrigin, OfferedRevocations, RevokedByOwners};
 use crate::documents::account::team_in;
 use crate::documents::block::Block;
 use crate::documents::scanner::ScannerKeys;
@@ -40,14 +40,14 @@ impl Offer {
         KINDS.iter().position(|kind| *kind == name.kind())
     }
 
-    /// The revision at which a copied document last changed, or a secret ended.
+    /// The revision at which a copied document last changed, or a secret was revoked.
     pub(crate) fn documents_revision(&self) -> Result<u64, StorageError> {
-        let ended = if self.has_accounts { self.registry.kind_revision(DocumentKind::Revocations)? } else { 0 };
+        let revocations = if self.has_accounts { self.registry.kind_revision(DocumentKind::Revocations)? } else { 0 };
         let blocks = self.registry.kind_revision(DocumentKind::Block)?;
         let accounts = self.accounts_revision()?;
         // The scope does not matter, because a key of the scanner can pull every image.
         let scanner = self.registry.kind_revision(DocumentKind::Scanner)?;
-        Ok(blocks.max(ended).max(accounts).max(scanner))
+        Ok(blocks.max(revocations).max(accounts).max(scanner))
     }
 
     /// The keys of this site's scanner.
@@ -160,7 +160,7 @@ impl Offer {
     ///
     /// Hooks number the blocks of one revision in the order of their names. To get the same numbers, this counts every
     /// version of every block.
-    pub(crate) fn origins(&self) -> Result<BTreeMap<DocumentName, SourceOrigin>, StorageError> {
+    pub(crate) fn origins(&self) -> Result<BTreeMap<DocumentName, OfferedOrigin>, StorageError> {
         let site = self.registry.cluster_id()?.unwrap_or_default();
         let mut blocks_by_revision = BTreeMap::<u64, u32>::new();
         let mut origins = BTreeMap::new();
@@ -172,7 +172,7 @@ impl Offer {
                 *count += 1;
                 let is_newest = before.is_none();
                 if is_newest {
-                    let origin = SourceOrigin::new(site, place, &version.actor, version.time_ms, version.provenance);
+                    let origin = OfferedOrigin::new(site, place, &version.actor, version.time_ms, version.provenance);
                     origins.insert(name.clone(), origin);
                 }
                 before = Some(revision);
@@ -238,12 +238,15 @@ impl Offer {
         Ok(false)
     }
 
-    /// Prepares records of ended secrets for the other site. Secrets that still work here are left out: earlier
+    /// Prepares records of revoked secrets for the other site. Secrets that still work here are left out: earlier
     /// releases and backups have left such records behind.
-    pub(crate) fn ended(&self, records: Vec<(String, RevocationRecord)>) -> Result<SourceEnded, StorageError> {
+    pub(crate) fn revocations(
+        &self,
+        records: Vec<(String, RevocationRecord)>,
+    ) -> Result<OfferedRevocations, StorageError> {
         let disabled = self.registry.disabled_secrets()?;
         let mut offered = RevocationRecords::new();
-        let mut by_owners = EndedByOwners::default();
+        let mut by_owners = RevokedByOwners::default();
         for (account, record) in records {
             self.note_team(&account, &mut by_owners)?;
             let mut fingerprints = Vec::new();
@@ -254,12 +257,12 @@ impl Offer {
             }
             offered.insert(account, RevocationRecord { fingerprints, ..record });
         }
-        Ok(SourceEnded { accounts: offered, by_owners })
+        Ok(OfferedRevocations { accounts: offered, by_owners })
     }
 
     /// Notes an account if it is a robot that has a team, or may have had one. A robot that an administrator has moved
     /// into its team is left out, because the other site may still have it as it was before.
-    fn note_team(&self, account: &str, by_owners: &mut EndedByOwners) -> Result<(), StorageError> {
+    fn note_team(&self, account: &str, by_owners: &mut RevokedByOwners) -> Result<(), StorageError> {
         let Ok(robot) = account.parse::<DocumentName>() else { return Ok(()) };
         if robot.kind() != DocumentKind::Robot {
             return Ok(());
@@ -282,7 +285,7 @@ impl Offer {
         Ok(())
     }
 
-    /// Whether a secret is recorded as ended, but an account here can still log in with it.
+    /// Whether a secret is recorded as revoked, but an account here can still log in with it.
     fn works_although_revoked(
         &self,
         fingerprint: Fingerprint,
@@ -294,7 +297,7 @@ impl Offer {
             let is_match = secret.plain == fingerprint || secret.named == fingerprint;
             is_match && !disabled.contains(&secret.named)
         });
-        Ok(!secrets.is_empty() && self.registry.has_ended(fingerprint)?)
+        Ok(!secrets.is_empty() && self.registry.is_revoked(fingerprint)?)
     }
 }
 

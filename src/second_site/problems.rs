@@ -119,7 +119,7 @@ impl SecondSites {
             // The difference is rounded to whole minutes, so that the text stays the same.
             let minutes = (difference_ms + 30_000) / 60_000;
             let difference = duration(Duration::from_secs(minutes * 60));
-            let message = format!("the clock of the source of {name} is {difference} {direction}");
+            let message = format!("the clock of the primary of {name} is {difference} {direction}");
             let remedy =
                 "Synchronize the clocks of both sites. After a switch, retention could take new pushes for old ones";
             found.push(Problem::new(ProblemKind::ClockDiffers, name, message, remedy));
@@ -161,7 +161,7 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
         (_, FollowRole::Stopped(_)) => stopped(
             format!("has stopped: {reason}"),
             &format!(
-                "If the source has lost data, this site may have the only copy: `flotilla follow take-over {name}` keeps it, \
+                "If the primary has lost data, this site may have the only copy: `flotilla follow take-over {name}` keeps it, \
                  and makes this site lead. `flotilla follow resume {name}` follows again, but gives up the tags that only \
                  this site has; with --dry-run, it names them, and how to keep them"
             ),
@@ -193,7 +193,7 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
         ),
         (FollowState::Stopped, _) => stopped(
             format!("has stopped: {reason}"),
-            "Correct that, for example in `urls`, the credentials, the access rules at the source or `repositories`. It then continues",
+            "Correct that, for example in `urls`, the credentials, the access rules at the primary or `repositories`. It then continues",
         ),
         (FollowState::Leading, _) if reason == BOTH_LEAD => stopped(
             format!("copies nothing: {reason}"),
@@ -221,7 +221,7 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
                 "It continues once the sites reach each other. To take pushes here again, run `flotilla follow take-over {name}`"
             ),
         ),
-        _ if status.error.is_some() && record.source.is_none() => behind(
+        _ if status.error.is_some() && record.primary.is_none() => behind(
             &format!("has never copied anything: {reason}"),
             "Correct that; it keeps trying. Until then, the sites cannot replace each other",
         ),

@@ -16,11 +16,11 @@ use uuid::Uuid;
 use crate::documents::former_tag::FormerTag;
 use crate::documents::scanner::KeyFingerprints;
 
-/// The error of a replica whose source waits for it in turn.
+/// The error of a replica whose primary waits for it in turn.
 pub(crate) const NOBODY_LEADS: &str =
     "neither site leads, because each waits for the other: run `flotilla follow take-over` at the one that is to lead";
 
-/// The error of a replica whose source waits for a person.
+/// The error of a replica whose primary waits for a person.
 pub(super) const PRIMARY_HAS_STOPPED: &str = "the other site has stopped, and takes no pushes: see `flotilla follow status` there. \
     If no site leads, run `flotilla follow take-over` at the one that is to; if a third one does, point `urls` at it";
 
@@ -35,14 +35,16 @@ pub(crate) const TOO_OLD: &str =
 pub(crate) struct ReplicaQuery {
     /// The id of the replica's cluster
     #[cfg_attr(test, param(value_type = String))]
-    pub(crate) follower: Uuid,
+    #[serde(rename = "follower")]
+    pub(crate) replica: Uuid,
     /// The followed repositories, separated by commas
     pub(crate) repositories: String,
     /// Whether it copies the accounts
     pub(crate) accounts: bool,
     /// The id that this cluster must have
     #[cfg_attr(test, param(value_type = Option<String>))]
-    pub(crate) source: Option<Uuid>,
+    #[serde(rename = "source")]
+    pub(crate) primary: Option<Uuid>,
     /// From a position, which must be part of this cluster's history
     pub(crate) revision: Option<u64>,
     /// From the same position
@@ -150,7 +152,7 @@ impl SiteInfo {
     /// The action that makes this site follow the described one.
     pub(super) fn begin(&self, start: FollowStart) -> FollowAction {
         let known = Some(self.terms.mark);
-        FollowAction::Begin { source: self.cluster, lead: self.lead(), caches: self.caches(), known, start }
+        FollowAction::Begin { primary: self.cluster, lead: self.lead(), caches: self.caches(), known, start }
     }
 }
 
@@ -239,10 +241,10 @@ pub(crate) enum ClaimedRole {
 
 /// The changes after a position.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceChanges {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceChanges))]
+pub(crate) struct OfferedChanges {
     /// Whole revisions, in order.
-    pub(crate) revisions: Vec<SourceRevision>,
+    pub(crate) revisions: Vec<OfferedRevision>,
     /// Up to where they are complete.
     #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) position: PrimaryPosition,
@@ -256,7 +258,7 @@ pub(crate) struct SourceChanges {
     pub(crate) terms: SiteTerms,
 }
 
-impl SourceChanges {
+impl OfferedChanges {
     /// Whether nothing has happened after a position, except that the primary has stored how far it has followed another
     /// site.
     pub(super) fn is_only_bookkeeping(&self, after: PrimaryPosition) -> bool {
@@ -270,25 +272,25 @@ impl SourceChanges {
 
 /// Changes that were made together.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceRevision {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceRevision))]
+pub(crate) struct OfferedRevision {
     #[cfg_attr(test, schema(value_type = Object))]
     pub(crate) position: PrimaryPosition,
-    pub(crate) entries: Vec<SourceEntry>,
+    pub(crate) entries: Vec<OfferedEntry>,
 }
 
 /// A page of all manifests and tags.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceInventory {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceInventory))]
+pub(crate) struct OfferedInventory {
     /// By repository, and then manifests before tags. Empty after the last.
-    pub(crate) entries: Vec<SourceEntry>,
+    pub(crate) entries: Vec<OfferedEntry>,
 }
 
 /// A manifest or a tag.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceEntry {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceEntry))]
+pub(crate) struct OfferedEntry {
     #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
     /// Null for a manifest.
@@ -309,7 +311,7 @@ pub(crate) struct SourceEntry {
     pub(crate) is_blob: bool,
     /// Where the change was first made; missing in an inventory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) origin: Option<SourceOrigin>,
+    pub(crate) origin: Option<OfferedOrigin>,
     /// If it is part of the deletion of its repository: a number that all parts share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deletion: Option<u64>,
@@ -317,8 +319,8 @@ pub(crate) struct SourceEntry {
 
 /// Where a change was first made.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceOrigin {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceOrigin))]
+pub(crate) struct OfferedOrigin {
     /// The id of that cluster.
     #[cfg_attr(test, schema(value_type = String))]
     pub(crate) site: Uuid,
@@ -334,7 +336,7 @@ pub(crate) struct SourceOrigin {
     pub(crate) is_first_comparison: bool,
 }
 
-impl SourceOrigin {
+impl OfferedOrigin {
     /// The origin of a change in the history of the cluster `site`. A change that was itself copied keeps its first
     /// origin.
     pub(super) fn new(site: Uuid, place: Place, actor: &str, time_ms: u64, provenance: Provenance) -> Self {
@@ -353,7 +355,7 @@ impl SourceOrigin {
         }
     }
 
-    /// The origin that the replica records for its copy. `deletion` is [`SourceEntry::deletion`].
+    /// The origin that the replica records for its copy. `deletion` is [`OfferedEntry::deletion`].
     pub(super) fn to_copy_origin(&self, deletion: Option<u64>) -> CopyOrigin {
         let original = OriginalChange { site: self.site, place: self.place, time_ms: self.time_ms };
         let provenance =
@@ -395,7 +397,7 @@ impl EntryKey {
     }
 }
 
-impl SourceEntry {
+impl OfferedEntry {
     /// The entry of a manifest that exists since a revision.
     pub(super) fn new(repository: RepositoryName, digest: Digest, revision: u64) -> Self {
         Self {
@@ -457,7 +459,7 @@ impl SourceEntry {
     }
 }
 
-/// A hash of [`SourceEntry::name`] that is the same on all nodes.
+/// A hash of [`OfferedEntry::name`] that is the same on all nodes.
 pub(super) fn name_hash(name: &str) -> u64 {
     let digest = Digest::of(Algorithm::Sha256, name.as_bytes());
     digest.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
@@ -465,8 +467,8 @@ pub(super) fn name_hash(name: &str) -> u64 {
 
 /// A manifest, and the parts of it that the primary has.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceManifest {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceManifest))]
+pub(crate) struct OfferedManifest {
     pub(crate) media_type: String,
     /// Its bytes in Base64.
     pub(crate) content: String,
@@ -487,8 +489,8 @@ pub(crate) struct SourceManifest {
 
 /// The documents that a replica copies.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceDocuments {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceDocuments))]
+pub(crate) struct OfferedDocuments {
     /// The digest of each one's content. If texts were asked for, only of those.
     #[cfg_attr(test, schema(value_type = BTreeMap<String, String>))]
     pub(crate) digests: BTreeMap<DocumentName, Digest>,
@@ -505,8 +507,8 @@ pub(crate) struct SourceDocuments {
     pub(crate) sources: BTreeMap<DocumentName, String>,
     /// The last change of each block, including the lifted ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[cfg_attr(test, schema(value_type = BTreeMap<String, SourceOrigin>))]
-    pub(crate) origins: BTreeMap<DocumentName, SourceOrigin>,
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, OfferedOrigin>))]
+    pub(crate) origins: BTreeMap<DocumentName, OfferedOrigin>,
     /// The digests of the teams' retention documents again. Sites of the previous release only have them here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<BTreeMap<String, String>>))]
@@ -519,8 +521,9 @@ pub(crate) struct SourceDocuments {
     pub(crate) scanner: Option<String>,
     /// The revision at which a secret was last revoked.
     #[serde(default)]
-    pub(crate) ended: u64,
-    /// A point in the history of the source that is no earlier than these documents.
+    #[serde(rename = "ended")]
+    pub(crate) revocations: u64,
+    /// A point in the history of the primary that is no earlier than these documents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(value_type = Option<Object>))]
     pub(crate) known: Option<HistoryMark>,
@@ -531,19 +534,19 @@ pub(crate) const TEXTS_MAX: usize = 20;
 
 /// What has been revoked for some accounts.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SourceEnded {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = SourceEnded))]
+pub(crate) struct OfferedRevocations {
     /// By name, each with `revoked_ms` and `fingerprints`. A page without any is the last.
     #[cfg_attr(test, schema(value_type = BTreeMap<String, Object>))]
     pub(crate) accounts: RevocationRecords,
     #[serde(default)]
-    pub(crate) by_owners: EndedByOwners,
+    pub(crate) by_owners: RevokedByOwners,
 }
 
 /// The robots in a page of revoked secrets whose tokens the owners of a team may have chosen.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct EndedByOwners {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = EndedByOwners))]
+pub(crate) struct RevokedByOwners {
     /// The team of each robot that has one, by `robot/NAME`.
     pub(crate) teams: BTreeMap<String, String>,
     /// The robots whose documents are no longer kept.

@@ -1,4 +1,4 @@
-//! Runs the tasks of a replica. Two of them are defined here: one reads the changes of the source into the backlog,
+//! Runs the tasks of a replica. Two of them are defined here: one reads the changes of the primary into the backlog,
 //! and one stores the lag.
 
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Replica {
         let action = match result {
             Err(FollowError::Undecidable(reason)) => {
                 let follow = &self.link.follow.name;
-                tracing::error!(follow, reason, "a follower has stopped, and waits for a decision");
+                tracing::error!(follow, reason, "a replica has stopped, and waits for a decision");
                 FollowAction::Stop(reason)
             }
             Err(FollowError::Gap) => {
@@ -50,12 +50,12 @@ impl Replica {
     ///
     /// If the primary has never answered before, this only records who it is. The worker then starts again.
     async fn copy(&self) -> Result<(), FollowError> {
-        let source = self.retry(ReplicaTask::Reading, || self.link.site(self.record.position)).await?;
-        if self.record.source.is_none() {
-            let action = if source.follows_or_is(self.link.own) {
+        let primary = self.retry(ReplicaTask::Reading, || self.link.site(self.record.position)).await?;
+        if self.record.primary.is_none() {
+            let action = if primary.follows_or_is(self.link.own) {
                 FollowAction::KeepLeading
             } else {
-                FollowAction::Bind(source.cluster)
+                FollowAction::Bind(primary.cluster)
             };
             return self.act(action).await.map(drop);
         }
@@ -63,9 +63,9 @@ impl Replica {
         // A comparison begins at the current position of the primary.
         let start = match self.record.position {
             Some(position) if self.record.is_exact => position,
-            _ => source.position,
+            _ => primary.position,
         };
-        futures::try_join!(self.keep_reading(start), Advance::run(self, &source)).map(drop)
+        futures::try_join!(self.keep_reading(start), Advance::run(self, &primary)).map(drop)
     }
 
     /// Reads the changes after a position into the backlog. This runs ahead of the images, so blocks do not wait for
@@ -84,7 +84,7 @@ impl Replica {
             let now_ms = self.site.consensus.now_ms();
             let clock_ahead_ms = (changes.now_ms as i64).saturating_sub(now_ms as i64);
             let hands_over = changes.hands_over;
-            self.backlog.lock().source_caches = changes.terms.caches.clone();
+            self.backlog.lock().primary_caches = changes.terms.caches.clone();
 
             // A full backlog drops the changes. The position stays, so they are read again.
             let is_full = self.backlog.lock().is_full();

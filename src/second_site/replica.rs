@@ -17,7 +17,7 @@ use super::documents::{DocumentCopier, Selection};
 use super::error::FollowError;
 use super::link::SiteLink;
 use super::offer::Offer;
-use super::protocol::{NOBODY_LEADS, SourceChanges};
+use super::protocol::{NOBODY_LEADS, OfferedChanges};
 use crate::blobs::StagingWriter;
 use crate::process::backoff::Backoff;
 use crate::registry::maintenance::Rate;
@@ -114,7 +114,7 @@ impl Replica {
         &self,
         position: PrimaryPosition,
         may_wait: bool,
-    ) -> Result<SourceChanges, FollowError> {
+    ) -> Result<OfferedChanges, FollowError> {
         let status = self.site.status(&self.site.reread(&self.record)?)?;
         self.link.set_status(&status);
         let mut changes = self.link.changes(position, may_wait).await?;
@@ -123,7 +123,7 @@ impl Replica {
         let mut left_out = None;
         for entry in changes.revisions.iter().flat_map(|revision| &revision.entries) {
             if !self.here.scope.covers(entry.repository.as_str()) {
-                return Err(FollowError::Temporary("the source has sent changes of other repositories".to_owned()));
+                return Err(FollowError::Temporary("the primary has sent changes of other repositories".to_owned()));
             }
             if !entry.is_deleted && caches.covers(entry.repository.as_str()) {
                 left_out = Some(entry.repository.clone());

@@ -1,5 +1,5 @@
 //! The work for a document while this site does not follow: it asks the other site who leads, and copies that site's
-//! blocks and ended secrets.
+//! blocks and revoked secrets.
 
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ impl RoleCheck {
             FollowRole::Superseded { scope, .. } => led.0.retain(|pattern| !scope.covers(pattern)),
             _ => return Ok(false),
         }
-        Ok(record.source.is_some()
+        Ok(record.primary.is_some()
             && other.terms.level >= level::TAKE_OVER_NOTICES
             && other.takes_pushes(self.link.own, &led)
             && self.here.registry.is_announced(record)?)
@@ -170,7 +170,7 @@ impl RoleCheck {
             (FollowRole::Leading, _) => None,
             (FollowRole::Joining(None), Ok(other)) => obstacle_to_joining(other).map(str::to_owned),
             (FollowRole::Joining(None), Err(error)) => Some(error.shown()),
-            (FollowRole::HandingOver, Ok(other)) if self.record.source != Some(other.cluster) => {
+            (FollowRole::HandingOver, Ok(other)) if self.record.primary != Some(other.cluster) => {
                 Some(SUCCESSOR_REPLACED.to_owned())
             }
             (FollowRole::HandingOver, Ok(_)) => None,
@@ -227,7 +227,7 @@ impl RoleCheck {
         }
     }
 
-    /// Copies the new blocks and ended secrets of the other site after each of its answers.
+    /// Copies the new blocks and revoked secrets of the other site after each of its answers.
     async fn keep_copying_restrictions(&self) -> std::convert::Infallible {
         let mut answers = self.answers.subscribe();
         let mut copier = DocumentCopier::default();

@@ -163,11 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn a_site_with_an_older_disk_gives_way_to_the_number_that_its_follower_knows() {
-        let follower = |number| answer(B, ClaimedRole::Follows, lead(number, false, A));
+    fn a_site_with_an_older_disk_gives_way_to_the_number_that_its_replica_knows() {
+        let replica = |number| answer(B, ClaimedRole::Follows, lead(number, false, A));
         let leading = record(FollowRole::Leading, lead(2, false, A));
-        assert_eq!(change(A, &leading, &follower(2)), None);
-        assert!(matches!(change(A, &leading, &follower(4)), Some(RoleChange::Yield(..))));
+        assert_eq!(change(A, &leading, &replica(2)), None);
+        assert!(matches!(change(A, &leading, &replica(4)), Some(RoleChange::Yield(..))));
     }
 
     #[test]

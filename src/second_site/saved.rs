@@ -34,7 +34,8 @@ pub(crate) struct SiteRole {
     pub(crate) lead: Lead,
     /// The id of the other cluster.
     #[cfg_attr(test, schema(value_type = Option<String>))]
-    pub(crate) source: Option<Uuid>,
+    #[serde(rename = "source")]
+    pub(crate) primary: Option<Uuid>,
     /// The Kubernetes clusters that reported to it.
     pub(crate) clusters: Vec<String>,
 }
@@ -72,7 +73,7 @@ impl SiteRole {
             repositories: record.scope.0,
             role,
             lead,
-            source: record.source,
+            primary: record.primary,
             clusters: record.standing.clusters,
         })
     }
@@ -91,7 +92,7 @@ impl SiteRole {
                 FollowRole::Stopped("this site neither led nor followed when its backup was made".to_owned())
             }
         };
-        Ok((name, SavedRole { scope, role, lead: self.lead, source: self.source, clusters: self.clusters }))
+        Ok((name, SavedRole { scope, role, lead: self.lead, primary: self.primary, clusters: self.clusters }))
     }
 }
 

@@ -108,7 +108,7 @@ impl fmt::Display for SiteSwitch {
 }
 
 impl FollowStatus {
-    /// Works out the status from a record and its stored lag. `reached` is a revision of the source that the tags are
+    /// Works out the status from a record and its stored lag. `reached` is a revision of the primary that the tags are
     /// known to equal, but that is only kept in memory.
     fn new(record: &FollowRecord, lag: &FollowLag, missing: MissingTags, reached: Option<u64>, now_ms: u64) -> Self {
         let stored = record.position.map(|position| position.revision);
@@ -122,7 +122,7 @@ impl FollowStatus {
         Self {
             name: record.name.name().to_owned(),
             state: state_of(record, lag),
-            // The revisions of a source that was restored mean something else.
+            // The revisions of a primary that was restored mean something else.
             revision: if record.is_exact && is_following { reached } else { None },
             complete_revision: if record.may_delete { reached } else { None },
             is_behind: behind_ms.is_some(),
@@ -270,7 +270,7 @@ impl SecondSites {
 
     /// The last answer that a document has received in its current role.
     pub(super) fn contact(&self, record: &FollowRecord) -> Option<Aged<PrimaryContact>> {
-        self.maintenance.contacts().source(&record.name).filter(|heard| heard.contact.role_since == record.since)
+        self.maintenance.contacts().primary(&record.name).filter(|heard| heard.contact.role_since == record.since)
     }
 
     /// The status of each document, by name, and of each replica that has stopped pushes here. Does blocking I/O.
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_only_has_no_lag_while_its_source_answers_and_nothing_waits() {
+    fn a_replica_only_has_no_lag_while_its_source_answers_and_nothing_waits() {
         let heard = FollowLag { contact_ms: NOW_MS - 1000, ..FollowLag::default() };
         let idle = status(FollowRole::Following, heard.clone());
         assert!(!idle.is_behind && idle.missing_tags.is_empty() && idle.revision == Some(7));

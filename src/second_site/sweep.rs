@@ -43,7 +43,7 @@ impl SecondSites {
         if manifests.is_empty() {
             return Ok(manifests);
         }
-        let in_use = timeout(LISTED_WITHIN, self.maintenance.recently_in_use_besides(record.source)).await;
+        let in_use = timeout(LISTED_WITHIN, self.maintenance.recently_in_use_besides(record.primary)).await;
         let in_use = in_use.ok().and_then(Result::ok);
         let registry = self.consensus.registry().clone();
         blocking(move || {

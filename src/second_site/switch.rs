@@ -343,7 +343,7 @@ impl SecondSites {
         }
         check_direction(&record, &other, options)?;
 
-        link.source = Some(other.cluster);
+        link.primary = Some(other.cluster);
         let found = self.only_here(&link, &other).await?;
         if options.is_dry_run {
             return Ok(found);
@@ -359,9 +359,9 @@ impl SecondSites {
     }
 
     /// Compares all images and documents, and lists what this site has and the primary lacks. Changes nothing.
-    async fn only_here(&self, link: &SiteLink, source: &SiteInfo) -> Result<OnlyHere, HttpError> {
+    async fn only_here(&self, link: &SiteLink, primary: &SiteInfo) -> Result<OnlyHere, HttpError> {
         let here = self.offer(&link.follow);
-        let comparison = Comparison { link, here: &here, source, checks_history: true };
+        let comparison = Comparison { link, here: &here, primary, checks_history: true };
         let rules = self.consensus.rules();
         let mut found = OnlyHere::default();
         let mut after = None;
@@ -395,7 +395,7 @@ impl SecondSites {
         found.replaced_documents =
             [names(&documents.replaced), names(&documents.outdated), names(&documents.deleted_here)].concat();
         found.deleted_documents = names(&documents.deleted);
-        let level = source.terms.level;
+        let level = primary.terms.level;
         found.too_new_documents = names(&blocking_http(move || here.too_new_for(level)).await?);
         Ok(found)
     }

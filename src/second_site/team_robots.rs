@@ -10,7 +10,7 @@ use flotilla_raft::{Actor, DocumentKind, DocumentName};
 use flotilla_storage::StorageError;
 
 use super::offer::Offer;
-use super::protocol::EndedByOwners;
+use super::protocol::RevokedByOwners;
 use crate::documents::Document;
 use crate::documents::access::AccessRules;
 use crate::documents::account::team_in;
@@ -81,7 +81,7 @@ impl OwnAccess {
     }
 }
 
-/// The robots of this site for whose sake ended secrets of the other site were left out.
+/// The robots of this site for whose sake revoked secrets of the other site were left out.
 #[derive(Clone, Default)]
 pub(super) struct SparedRobots {
     pub(super) names: BTreeSet<DocumentName>,
@@ -112,7 +112,7 @@ impl SparedRobots {
 pub(super) fn spare_own_tokens(
     here: &Offer,
     follow: &DocumentName,
-    by_owners: &EndedByOwners,
+    by_owners: &RevokedByOwners,
     records: &mut RevocationRecords,
 ) -> Result<BTreeSet<DocumentName>, StorageError> {
     let copied = here.registry.follow_copied(follow)?;
@@ -121,13 +121,13 @@ pub(super) fn spare_own_tokens(
     let mut spared = BTreeSet::new();
     for (account, mut record) in std::mem::take(records) {
         let team = by_owners.teams.get(&account).map(String::as_str);
-        // Without the list of copies, any robot here may be one whose token an administrator has ended there.
+        // Without the list of copies, any robot here may be one whose token an administrator has revoked there.
         let is_doubtful = knows_copies && by_owners.unknown.contains(&account);
         if team.is_none() && !is_doubtful {
             records.insert(account, record);
             continue;
         }
-        // These marks would also displace those of the robot here, whose ended tokens could then come back.
+        // These fingerprints would also displace those of the robot here, whose revoked tokens could then come back.
         if let Ok(robot) = account.parse::<DocumentName>()
             && is_own_robot(here, &copies, &robot, team)?
         {

@@ -15,8 +15,8 @@ use super::link::{ReportRequest, SiteLink};
 use crate::documents::cluster::REPORT_EVERY;
 use crate::process::blocking::blocking;
 use crate::registry::other_clusters::protocol::ENTRIES_MAX;
-use crate::registry::other_clusters::replica_counts::FollowerCount;
-use crate::registry::other_clusters::replicas::{FollowerPull, FollowerReport};
+use crate::registry::other_clusters::replica_counts::ReplicaCount;
+use crate::registry::other_clusters::replicas::{ReplicaPull, ReplicaReport};
 
 /// How often to check whether a report is due, unless the primary asks for one.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ impl SecondSites {
                 last.is_none_or(|last| last.asked != request.revision || last.at.elapsed() >= REPORT_EVERY)
             };
             let request = link.report_request().filter(is_due);
-            let Some(ReportRequest { cluster: source, revision: asked }) = request else {
+            let Some(ReportRequest { cluster: primary, revision: asked }) = request else {
                 link.wait_for_report_request(LOOK_EVERY).await;
                 continue;
             };
@@ -66,7 +66,7 @@ impl SecondSites {
 
             let sent = SentReport { at: Instant::now(), time_ms: self.consensus.now_ms(), asked };
             let since_ms = last.map_or(0, |last| last.time_ms.min(sent.time_ms).saturating_sub(OVERLAP_MS));
-            match self.report(link, source, since_ms, asked).await {
+            match self.report(link, primary, since_ms, asked).await {
                 Ok(()) => {
                     last = Some(sent);
                     last_error.clear();
@@ -75,7 +75,7 @@ impl SecondSites {
                 Err(error) => {
                     let shown = error.shown();
                     if shown != last_error {
-                        tracing::warn!(follow = link.follow.name, %error, "cannot tell the source what is in use here");
+                        tracing::warn!(follow = link.follow.name, %error, "cannot tell the primary what is in use here");
                         last_error = shown;
                     }
                     sleep(PAUSE_AFTER_FAILURE).await;
@@ -86,15 +86,15 @@ impl SecondSites {
 
     /// Sends one report, with the images that run here and the pulls since `since_ms`. It answers the primary's request
     /// from the revision `asked`.
-    async fn report(&self, link: &SiteLink, source: uuid::Uuid, since_ms: u64, asked: u64) -> Result<(), FollowError> {
+    async fn report(&self, link: &SiteLink, primary: uuid::Uuid, since_ms: u64, asked: u64) -> Result<(), FollowError> {
         // A node that does not answer reports its pulls later.
         let _ = self.maintenance.report_pulls().await;
-        let in_use = self.maintenance.in_use_except(source).await;
+        let in_use = self.maintenance.in_use_except(primary).await;
         if let Err(error) = &in_use {
-            tracing::warn!(follow = link.follow.name, %error, "cannot tell what runs here, so the source keeps the last list");
+            tracing::warn!(follow = link.follow.name, %error, "cannot tell what runs here, so the primary keeps the last list");
         }
 
-        let is_unsure = self.maintenance.may_miss_running(&link.follow.scope, source).await?;
+        let is_unsure = self.maintenance.may_miss_running(&link.follow.scope, primary).await?;
 
         let registry = self.consensus.registry().clone();
         let scope = link.follow.scope.clone();
@@ -116,14 +116,14 @@ impl SecondSites {
                 }
             })?;
             keep_newest(&mut pulls);
-            let aged = |Pulled { repository, digest, time_ms }| FollowerPull {
+            let aged = |Pulled { repository, digest, time_ms }| ReplicaPull {
                 repository,
                 digest,
                 age_ms: now_ms.saturating_sub(time_ms),
             };
             let pulls = pulls.into_iter().map(aged).collect();
-            let counts = FollowerCount::since(&registry, &scope, source, since_ms)?;
-            Ok::<_, StorageError>(FollowerReport { has_images: in_use.is_ok(), images, pulls, counts, is_unsure })
+            let counts = ReplicaCount::since(&registry, &scope, primary, since_ms)?;
+            Ok::<_, StorageError>(ReplicaReport { has_images: in_use.is_ok(), images, pulls, counts, is_unsure })
         });
         link.report(&report.await??, asked).await
     }

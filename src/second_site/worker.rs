@@ -31,7 +31,7 @@ pub(super) struct RoleVersion {
     copies_accounts: bool,
     /// The paths of this site's upstreams within the document's scope.
     caches: FollowScope,
-    /// The level of this site's state, which decides in which form the source offers its documents.
+    /// The level of this site's state, which decides in which form the primary offers its documents.
     level: u32,
 }
 

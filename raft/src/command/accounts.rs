@@ -39,8 +39,8 @@ pub struct AccountsChange {
     /// The time of the revocations in `revoked`, in milliseconds since the Unix epoch. The clock of the state would not
     /// do: it never recovers from a wrong date.
     pub now_ms: u64,
-    /// The secrets and sessions that have ended according to a backup or another site.
-    pub ended: RevocationRecords,
+    /// The secrets and sessions that have been revoked according to a backup or another site.
+    pub revocations: RevocationRecords,
     /// Secrets that end, and stop working, although their accounts keep them. Each fingerprint includes the name of its
     /// account.
     pub disabled: Vec<Fingerprint>,
@@ -68,12 +68,12 @@ impl AccountsChange {
             Some(space) => space.retained.as_slice(),
             None => &[],
         };
-        documents_bytes(changes, retained) + secrets_bytes(&self.held, &self.ended)
+        documents_bytes(changes, retained) + secrets_bytes(&self.held, &self.revocations)
     }
 }
 
-/// The approximate size of the held and the ended secrets, in bytes.
-pub(super) fn secrets_bytes(held: &[HeldSecrets], ended: &RevocationRecords) -> usize {
-    let fingerprints: usize = ended.values().map(|record| size_of_val(&record.fingerprints[..])).sum();
-    (held.len() + ended.len()) * ACCOUNT_BYTES + fingerprints
+/// The approximate size of the held and the revoked secrets, in bytes.
+pub(super) fn secrets_bytes(held: &[HeldSecrets], revocations: &RevocationRecords) -> usize {
+    let fingerprints: usize = revocations.values().map(|record| size_of_val(&record.fingerprints[..])).sum();
+    (held.len() + revocations.len()) * ACCOUNT_BYTES + fingerprints
 }

@@ -49,7 +49,7 @@ pub enum FollowAction {
     /// Makes this site follow, by the rules of level 7. It may then delete what the primary lacks.
     Resume {
         /// The cluster id of the primary.
-        source: Uuid,
+        primary: Uuid,
         /// The position at which the tags here are known to equal the primary's; `None` to compare them.
         position: Option<PrimaryPosition>,
     },
@@ -133,7 +133,7 @@ pub enum FollowAction {
     /// Makes this site follow.
     Begin {
         /// The cluster id of the primary.
-        source: Uuid,
+        primary: Uuid,
         /// The lead of the primary.
         lead: Lead,
         /// The paths of the primary's upstreams.
@@ -164,16 +164,16 @@ pub enum FollowAction {
         changes: Vec<CopiedChange>,
         /// The position after the changes; `None` if the tags then match no revision of the primary.
         position: Option<PrimaryPosition>,
-        /// A point in the history of the source that is no earlier than the changes.
+        /// A point in the history of the primary that is no earlier than the changes.
         known: Option<HistoryMark>,
     },
-    /// Copies blocks, accounts and the records of ended secrets from the other site.
+    /// Copies blocks, accounts and the records of revoked secrets from the other site.
     Documents {
         /// The documents and records to write.
         change: Box<AccountsChange>,
         /// Who changed each document, and where. Only the origins of blocks are known.
         origins: Vec<(DocumentName, CopyOrigin)>,
-        /// A point in the history of the source that is no earlier than the documents.
+        /// A point in the history of the primary that is no earlier than the documents.
         known: Option<HistoryMark>,
     },
     /// Records how far this site is behind its primary, with the names of the tags that are on their way.

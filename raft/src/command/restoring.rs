@@ -77,7 +77,7 @@ pub enum RestoreAction {
         /// The step.
         step: RestoreStep,
     },
-    /// Loads documents or ended secrets.
+    /// Loads documents or revoked secrets.
     Documents {
         /// The documents and records.
         change: Box<AccountsChange>,

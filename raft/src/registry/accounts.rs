@@ -1,4 +1,4 @@
-//! The passwords and tokens that accounts have, and the secrets and sessions that have ended.
+//! The passwords and tokens that accounts have, and the secrets and sessions that have been revoked.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::state_machine::keys;
 use crate::state_machine::logouts::Logouts;
 
 impl Registry {
-    /// The sessions that an account such as `user:alice` has ended.
+    /// The sessions that an account such as `user:alice` has ended by logging out.
     pub fn logouts(&self, account: &str) -> Result<Logouts, StorageError> {
         Ok(self.row(&keys::logouts(account))?.unwrap_or_default())
     }
@@ -21,7 +21,7 @@ impl Registry {
         Ok(self.stored(&keys::accounts_adopted())?.is_some())
     }
 
-    /// The record of the secrets and sessions that have ended for one account. The account is named as in
+    /// The record of the secrets and sessions that have been revoked for one account. The account is named as in
     /// [`RevocationRecords`].
     pub fn revocation_record(&self, account: &str) -> Result<RevocationRecord, StorageError> {
         Ok(self.row(&keys::revocation_record(account))?.unwrap_or_default())
@@ -47,13 +47,13 @@ impl Registry {
         Ok(())
     }
 
-    /// The secrets that have ended and do not work, although accounts have them. Each fingerprint covers the secret's
+    /// The secrets that have been revoked and do not work, although accounts have them. Each fingerprint covers the secret's
     /// hash and the name of its account.
     pub fn disabled_secrets(&self) -> Result<BTreeSet<Fingerprint>, StorageError> {
         Ok(self.row(&keys::disabled_secrets())?.unwrap_or_default())
     }
 
-    /// The records of the ended secrets and sessions of all accounts.
+    /// The records of the revoked secrets and sessions of all accounts.
     pub fn revocation_records(&self) -> Result<RevocationRecords, StorageError> {
         let mut records = RevocationRecords::new();
         self.each_revocation_record("", |account, record| {
@@ -73,7 +73,7 @@ impl SecretIndex for Registry {
         self.stored_names(&keys::secret_holders(fingerprint), None, limit)
     }
 
-    fn is_recorded(&self, mark: Fingerprint) -> Result<bool, StorageError> {
-        Ok(!self.stored_rows(&keys::revoked_secret(mark), None, 1)?.is_empty())
+    fn is_recorded(&self, fingerprint: Fingerprint) -> Result<bool, StorageError> {
+        Ok(!self.stored_rows(&keys::revoked_secret(fingerprint), None, 1)?.is_empty())
     }
 }

@@ -46,7 +46,7 @@ impl Registry {
         Ok(self.row(&keys::follow_lag(name.name()))?.unwrap_or_default())
     }
 
-    /// The images that are on their way from the source of a `follow` document, each as the hash of its name and its
+    /// The images that are on their way from the primary of a `follow` document, each as the hash of its name and its
     /// revision at the primary.
     pub fn follow_coming(&self, name: &DocumentName) -> Result<Vec<(u64, u64)>, StorageError> {
         Ok(self.row(&keys::follow_coming(name.name()))?.unwrap_or_default())
@@ -59,12 +59,12 @@ impl Registry {
         Ok(record.standing.lead.is_take_over && first.is_some_and(|first| record.advanced >= first))
     }
 
-    /// The tags that are on their way from the source of a `follow` document.
+    /// The tags that are on their way from the primary of a `follow` document.
     pub fn follow_missing(&self, name: &DocumentName) -> Result<MissingTags, StorageError> {
         Ok(self.row(&keys::follow_missing(name.name()))?.unwrap_or_default())
     }
 
-    /// The documents that the source of a `follow` document had when they were last copied, with the digests of their
+    /// The documents that the primary of a `follow` document had when they were last copied, with the digests of their
     /// texts; `None` if they have not been copied since this site began to follow.
     pub fn follow_copied(&self, name: &DocumentName) -> Result<Option<Vec<(DocumentName, Digest)>>, StorageError> {
         self.row(&keys::follow_copied(name.name()))
@@ -102,7 +102,7 @@ impl Registry {
     }
 
     /// The last reports of this site's replicas, with their keys.
-    pub fn followers(&self) -> Result<Vec<(String, ReplicaRecord)>, StorageError> {
+    pub fn replica_sites(&self) -> Result<Vec<(String, ReplicaRecord)>, StorageError> {
         let prefix = keys::replica("");
         let mut found = Vec::new();
         self.each_row(&prefix, |key, stored| {

@@ -1,4 +1,4 @@
-//! What a source stores about its replicas (docs/adr/0030). Encoded by position.
+//! What a primary stores about its replicas (docs/adr/0030). Encoded by position.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -23,7 +23,7 @@ pub struct ReplicaIdentity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaRecord {
     /// The replica that sent the report.
-    pub follower: ReplicaIdentity,
+    pub replica: ReplicaIdentity,
     /// The revision at which the report was last written.
     pub revision: u64,
     /// When the report was last written, in milliseconds since the Unix epoch.
@@ -38,7 +38,7 @@ pub enum ReplicasAction {
         /// The key under which the replica's rows are stored.
         key: String,
         /// The replica that sent the report.
-        follower: ReplicaIdentity,
+        replica: ReplicaIdentity,
         /// The action is only applied if this still equals [`ReplicaRecord::revision`]; 0 if there is no record yet.
         base: u64,
         /// Images that only the new report has, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.

@@ -1,4 +1,4 @@
-//! Records which account has which password or token, and which of these secrets have ended (invariant I41). The rows
+//! Records which account has which password or token, and which of these secrets have been revoked (invariant I41). The rows
 //! do not count towards any limit on documents, and never expire.
 
 use std::collections::BTreeSet;
@@ -22,11 +22,11 @@ const PAGE: usize = 500;
 /// Records the secrets from the documents of earlier levels, unless their adoption is already complete. A command with
 /// `held` completes the adoption. Until then, no command changes an account, so all nodes that propose the adoption
 /// have read the same documents.
-pub(super) fn adopt(state: &mut State<'_>, ended: &RevocationRecords, held: Option<&[HeldSecrets]>) -> Applied {
+pub(super) fn adopt(state: &mut State<'_>, revocations: &RevocationRecords, held: Option<&[HeldSecrets]>) -> Applied {
     if state.exists(&keys::accounts_adopted())? {
         return Ok(Ok(Outcome::Done));
     }
-    merge(state, ended)?;
+    merge(state, revocations)?;
     if let Some(held) = held {
         for HeldSecrets { account, secrets } in held {
             hold(state, account, secrets)?;
@@ -49,9 +49,9 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
     }
 
     let disabled: BTreeSet<Fingerprint> = state.get(&keys::disabled_secrets())?.unwrap_or_default();
-    let has_secrets = !change.held.is_empty() || !change.ended.is_empty();
+    let has_secrets = !change.held.is_empty() || !change.revocations.is_empty();
     let is_mirrored = change.terms.origin == AccountOrigin::Mirrored && has_secrets;
-    // Earlier releases and backups have left accounts with secrets that work although they have ended. These secrets
+    // Earlier releases and backups have left accounts with secrets that work although they have been revoked. These secrets
     // are not disabled, and operators only get a warning.
     let mut tolerated = BTreeSet::new();
     if is_mirrored {
@@ -61,7 +61,7 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
 
     restore_key::revoke_key_with_account(state, change)?;
     replace_secrets(state, change, &disabled)?;
-    merge(state, &change.ended)?;
+    merge(state, &change.revocations)?;
     revoke_held(state, &change.disabled)?;
     for account in &change.revoked {
         revoke(state, account, change.now_ms)?;
@@ -81,7 +81,7 @@ pub(super) fn change(state: &mut State<'_>, change: &AccountsChange) -> Applied 
     Ok(Ok(Outcome::Done))
 }
 
-/// The [named](AccountSecret::named) fingerprints of the secrets that have ended although an account still has them.
+/// The [named](AccountSecret::named) fingerprints of the secrets that have been revoked although an account still has them.
 fn revoked_among_held(state: &State<'_>) -> Result<BTreeSet<Fingerprint>, StorageError> {
     let prefix = keys::all_held_secrets();
     let mut found = BTreeSet::new();
@@ -123,7 +123,7 @@ fn describes_all_accounts(change: &AccountsChange) -> bool {
     changed == described
 }
 
-/// Gives the accounts of a change their new secrets, and ends the secrets that they lose. A token that moves to another
+/// Gives the accounts of a change their new secrets, and revokes the secrets that they lose. A token that moves to another
 /// robot does not end.
 fn replace_secrets(
     state: &mut State<'_>,
@@ -149,7 +149,7 @@ fn replace_secrets(
         hold(state, account, secrets)?;
     }
 
-    // For mirrored accounts, the other site says which secrets have ended. A copied account may lose a token in one
+    // For mirrored accounts, the other site says which secrets have been revoked. A copied account may lose a token in one
     // entry, and the token may return under another name in the next entry.
     if change.terms.origin == AccountOrigin::Mirrored {
         return Ok(());
@@ -167,7 +167,7 @@ fn replace_secrets(
     Ok(())
 }
 
-/// Revives a secret that an account is about to get, if the secret has ended.
+/// Revives a secret that an account is about to get, if the secret has been revoked.
 fn gain(
     state: &mut State<'_>,
     change: &AccountsChange,
@@ -199,17 +199,17 @@ fn end(state: &mut State<'_>, account: &DocumentName, secret: AccountSecret) -> 
     Ok(())
 }
 
-/// Adds entries until a secret has ended or is valid, as `has_ended` demands. Returns whether any entry was added.
+/// Adds entries until a secret has been revoked or is valid, as `is_revoked` demands. Returns whether any entry was added.
 fn set_revoked(
     state: &mut State<'_>,
     account: &DocumentName,
     fingerprint: Fingerprint,
-    has_ended: bool,
+    is_revoked: bool,
 ) -> Result<bool, StorageError> {
     let mut is_changed = false;
     // Several entries are needed if an earlier entry was dropped while later entries are still recorded.
     for _ in 0..REVOKED_MAX {
-        if state.has_ended(fingerprint)? == has_ended {
+        if state.is_revoked(fingerprint)? == is_revoked {
             break;
         }
         let next_entry = fingerprint.entry(state.entry_count(fingerprint)?);
@@ -238,15 +238,15 @@ fn hold(state: &mut State<'_>, account: &DocumentName, secrets: &[AccountSecret]
 
 /// Merges records into the stored records. A fingerprint of [`UNKNOWN_ACCOUNT`] is skipped if it is already recorded,
 /// or if an account has that secret.
-fn merge(state: &mut State<'_>, ended: &RevocationRecords) -> Result<(), StorageError> {
-    for (account, record) in ended {
+fn merge(state: &mut State<'_>, revocations: &RevocationRecords) -> Result<(), StorageError> {
+    for (account, record) in revocations {
         if account != UNKNOWN_ACCOUNT {
             add(state, account, record)?;
         }
     }
 
     let mut unknown = RevocationRecord::default();
-    if let Some(record) = ended.get(UNKNOWN_ACCOUNT) {
+    if let Some(record) = revocations.get(UNKNOWN_ACCOUNT) {
         for &fingerprint in &record.fingerprints {
             if !state.is_recorded(fingerprint)? && state.holders(fingerprint, 1)?.is_empty() {
                 unknown.fingerprints.push(fingerprint);
@@ -276,9 +276,9 @@ fn add(state: &mut State<'_>, account: &str, added: &RevocationRecord) -> Result
     if is_changed { store(state, account, &record) } else { Ok(()) }
 }
 
-/// Removes the entry that has ended a secret from all records.
+/// Removes the entry that has revoked a secret from all records.
 fn forget(state: &mut State<'_>, secret: Fingerprint) -> Result<(), StorageError> {
-    if !state.has_ended(secret)? {
+    if !state.is_revoked(secret)? {
         return Ok(());
     }
     let last_entry = secret.entry(state.entry_count(secret)? - 1);

@@ -3,7 +3,7 @@
 use flotilla_storage::StorageError;
 use flotilla_storage::planted::Bug;
 
-use super::read_only::{forget_source, records};
+use super::read_only::{forget_primary, records};
 use super::{Applied, State, accounts, documents, followed_images, keys, repositories};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentChange, FirstRole, FollowAction, FollowCommand, FollowStart};
@@ -83,7 +83,7 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
     }
     let is_restored = matches!(action, FollowAction::Restore(_)) && state.restore()?.is_running() && !record.has_copy();
     if is_resumed || is_restored {
-        forget_source(state, name)?;
+        forget_primary(state, name)?;
     }
 
     others.push(record);
@@ -208,7 +208,7 @@ fn apply_action(
             if state.level()? >= level::RESTORES && record.standing.lead.site.is_nil() {
                 record.standing.lead.site = state.get(&keys::cluster_id())?.unwrap_or_default();
             }
-            forget_source(state, &name)?;
+            forget_primary(state, &name)?;
         }
         FollowAction::Yield { scope, to } => {
             record.role = FollowRole::Superseded { scope: scope.clone(), by: to.clone() };
@@ -221,23 +221,23 @@ fn apply_action(
         }
         FollowAction::HandOver(other) if record.role == FollowRole::Leading => {
             record.role = FollowRole::HandingOver;
-            record.source = Some(*other);
+            record.primary = Some(*other);
             record.position = None;
             record.is_exact = false;
         }
-        FollowAction::Resume { source, position } => {
-            record.source = Some(*source);
+        FollowAction::Resume { primary, position } => {
+            record.primary = Some(*primary);
             start_following(state, record, position.map_or(FollowStart::Discarding, FollowStart::At));
         }
-        FollowAction::Begin { source, lead, caches, known, start } => {
+        FollowAction::Begin { primary, lead, caches, known, start } => {
             record.standing.has_own_images =
                 matches!(record.role, FollowRole::Joining(_)) && *start == FollowStart::Comparing;
             record.standing.lead = lead.clone();
             record.standing.known = *known;
             record.standing.left_out = None;
-            record.standing.source_caches = FollowScope::default();
+            record.standing.primary_caches = FollowScope::default();
             add_primary_caches(record, caches);
-            record.source = Some(*source);
+            record.primary = Some(*primary);
             start_following(state, record, *start);
             settle_superseded(state, record, others);
         }
@@ -287,7 +287,7 @@ fn apply_as_replica(
     action: &FollowAction,
 ) -> Applied {
     match action {
-        FollowAction::Bind(source) => record.source = record.source.or(Some(*source)),
+        FollowAction::Bind(primary) => record.primary = record.primary.or(Some(*primary)),
         // A push arrived between the first comparison and its acceptance. No tag has been changed yet, so the site
         // takes pushes again.
         FollowAction::Stop(reason) if record.standing.has_own_images && record.advanced < record.since => {
@@ -335,7 +335,7 @@ fn start_following(state: &State<'_>, record: &mut FollowRecord, start: FollowSt
 }
 
 /// Records that changes of the primary are being applied. Without a `position`, the tags then match no revision of the
-/// source.
+/// primary.
 fn advance(state: &State<'_>, record: &mut FollowRecord, position: Option<PrimaryPosition>) {
     record.advanced = state.index();
     record.is_exact = position.is_some();
@@ -430,8 +430,8 @@ fn settle_superseded(state: &State<'_>, following: &FollowRecord, others: &mut [
 
 /// Adds paths to those that have been caches at the primary.
 fn add_primary_caches(record: &mut FollowRecord, caches: &FollowScope) {
-    let all = record.standing.source_caches.union(caches);
-    record.standing.source_caches = if all.0.len() > PRIMARY_CACHES_MAX { record.scope.clone() } else { all };
+    let all = record.standing.primary_caches.union(caches);
+    record.standing.primary_caches = if all.0.len() > PRIMARY_CACHES_MAX { record.scope.clone() } else { all };
 }
 
 /// Takes the role from a backup, unless this site already knows of a later one.
@@ -439,16 +439,16 @@ fn restore(state: &State<'_>, record: &mut FollowRecord, saved: &SavedRole) -> R
     let is_restoring = state.restore()?.is_running();
     // Two sites that were installed again have only got their roles from the order in which they started.
     let follows_same_primary =
-        record.role == FollowRole::Following && record.source.is_some() && record.source == saved.source;
+        record.role == FollowRole::Following && record.primary.is_some() && record.primary == saved.primary;
     let is_by_chance = is_restoring && !follows_same_primary && !matches!(record.role, FollowRole::Superseded { .. });
     let is_undecided = is_by_chance || matches!(record.role, FollowRole::Joining(_));
     if !saved.lead.is_after(&record.lead()) && (!is_undecided || record.lead().is_after(&saved.lead)) {
         return Ok(());
     }
     // The primary may have been restored before this site, and has a new id then.
-    let keeps_source = is_restoring && record.has_copy() && saved.role == FollowRole::Following;
-    if !keeps_source {
-        record.source = saved.source;
+    let keeps_primary = is_restoring && record.has_copy() && saved.role == FollowRole::Following;
+    if !keeps_primary {
+        record.primary = saved.primary;
     }
     if is_restoring {
         record.since = state.index();

@@ -223,12 +223,12 @@ pub(crate) fn blocks_floor() -> Vec<u8> {
     key(Keyspace::Meta, &[b"blocks-floor"])
 }
 
-/// The prefix of the marks of repositories that are being deleted.
+/// The prefix of the flags of repositories that are being deleted.
 pub(crate) fn deletions() -> Vec<u8> {
     key(Keyspace::Meta, &[b"deleting/"])
 }
 
-/// The mark of a repository that is being deleted.
+/// The flag of a repository that is being deleted.
 pub(crate) fn deleting(repository: &RepositoryName) -> Vec<u8> {
     [deletions(), repository.as_str().as_bytes().to_vec()].concat()
 }
@@ -269,7 +269,7 @@ pub(crate) fn dormant_size(repositories: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"dormant-size/", repositories.as_bytes()])
 }
 
-/// The mark of a linked blob whose images have all been deleted.
+/// The flag of a linked blob whose images have all been deleted.
 pub(crate) fn dormant(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     key(Keyspace::Meta, &[b"dormant/", repository.as_str().as_bytes(), NAME_END, &digest.to_key()])
 }
@@ -369,25 +369,25 @@ pub(crate) fn eras() -> Vec<u8> {
     key(Keyspace::Meta, &[b"eras"])
 }
 
-/// The mark that the next proposal begins an era.
+/// The flag that the next proposal begins an era.
 pub(crate) fn era_ended() -> Vec<u8> {
     key(Keyspace::Meta, &[b"era-ended"])
 }
 
 /// The row with the last report of a replica of this site.
-pub(crate) fn replica(follower: &str) -> Vec<u8> {
-    key(Keyspace::Meta, &[b"follower/", follower.as_bytes()])
+pub(crate) fn replica(replica: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follower/", replica.as_bytes()])
 }
 
 /// The row with one bucket of the images that a replica has reported. The key cannot collide with a [`reported`] row,
 /// because the name of a cluster has no slash.
-pub(crate) fn replica_images(follower: &str, bucket: u8) -> Vec<u8> {
-    key(Keyspace::Reported, &[b"follower/", follower.as_bytes(), NAME_END, &[bucket]])
+pub(crate) fn replica_images(replica: &str, bucket: u8) -> Vec<u8> {
+    key(Keyspace::Reported, &[b"follower/", replica.as_bytes(), NAME_END, &[bucket]])
 }
 
-/// The mark of a replica whose report may lack images that run there.
-pub(crate) fn replica_unsure(follower: &str) -> Vec<u8> {
-    key(Keyspace::Meta, &[b"follower-unsure/", follower.as_bytes()])
+/// The flag of a replica whose report may lack images that run there.
+pub(crate) fn replica_unsure(replica: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"follower-unsure/", replica.as_bytes()])
 }
 
 /// The row with the revision at which all replicas were last asked for a report.
@@ -425,7 +425,7 @@ pub(crate) fn blocked(digest: &Digest) -> Vec<u8> {
     key(Keyspace::Meta, &[b"blocked/", &digest.to_key()])
 }
 
-/// The mark that the rows about the secrets of accounts are complete.
+/// The flag that the rows about the secrets of accounts are complete.
 pub(crate) fn accounts_adopted() -> Vec<u8> {
     key(Keyspace::Meta, &[b"accounts-adopted"])
 }
@@ -455,7 +455,7 @@ pub(crate) fn secret_holder(fingerprint: Fingerprint, account: &DocumentName) ->
     [secret_holders(fingerprint), account.as_str().as_bytes().to_vec()].concat()
 }
 
-/// The row with the ended secrets and the last revocation of an account.
+/// The row with the revoked secrets and the last revocation of an account.
 pub(crate) fn revocation_record(account: &str) -> Vec<u8> {
     key(Keyspace::Meta, &[b"ended/", account.as_bytes()])
 }
@@ -614,7 +614,7 @@ impl Queue {
     }
 }
 
-/// The mark of a manifest that came from another registry.
+/// The flag of a manifest that came from another registry.
 pub(crate) fn fetched(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     digest_key(Keyspace::Fetched, repository, digest)
 }

@@ -98,7 +98,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::Follow(command) => follows::change(state, command),
         Command::Restore(action) => restoring::change(state, action),
         Command::ImportTags(imported) => tags::import_all(state, imported),
-        Command::ChangeFollowers(action) => replicas::change(state, action),
+        Command::ChangeReplicas(action) => replicas::change(state, action),
         Command::Found { cluster_id } => {
             if !state.exists(&keys::cluster_id())? {
                 state.put(keys::cluster_id(), cluster_id)?;
@@ -137,7 +137,7 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
             }
             Ok(result)
         }
-        Command::AdoptAccounts { ended, held } => accounts::adopt(state, ended, held.as_deref()),
+        Command::AdoptAccounts { revocations, held } => accounts::adopt(state, revocations, held.as_deref()),
         Command::ChangeAccounts(change) => accounts::change(state, change),
         Command::ChangeAsOwner(change) => owners::change(state, change),
         Command::DeleteRepository { repository } => repositories::erase(state, repository),

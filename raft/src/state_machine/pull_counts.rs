@@ -38,7 +38,7 @@ pub(super) fn count(state: &mut State<'_>, report: &PullReport) -> Applied {
                 add_to_repository(state, repository, time_ms, added)?;
             }
         }
-        PullReport::Follower { cluster, totals } => {
+        PullReport::Replica { cluster, totals } => {
             for total in totals {
                 let Some(mut counts) = counts_of(state, &total.repository, &total.digest)? else { continue };
                 let Some(added) = counts.add_total(*cluster, total, now_ms) else { continue };

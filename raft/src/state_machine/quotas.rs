@@ -46,8 +46,8 @@ pub(super) fn mark_if_dormant(
     sizes::count(state, keys::dormant_size, repository, |bytes| bytes.saturating_add(link.size))
 }
 
-/// Removes the mark of a blob that is about to be used or unlinked.
-pub(super) fn unmark(
+/// Removes the flag of a blob that is about to be used or unlinked.
+pub(super) fn clear_flag(
     state: &mut State<'_>,
     repository: &RepositoryName,
     digest: &Digest,

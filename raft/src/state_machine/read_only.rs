@@ -53,11 +53,11 @@ pub(super) fn release(state: &mut State<'_>, name: &DocumentName) -> Result<(), 
         }
     }
     state.replace(keys::follows(), &FollowRecords(all))?;
-    forget_source(state, name)
+    forget_primary(state, name)
 }
 
-/// Deletes the rows that describe the source of a document.
-pub(super) fn forget_source(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
+/// Deletes the rows that describe the primary of a document.
+pub(super) fn forget_primary(state: &mut State<'_>, name: &DocumentName) -> Result<(), StorageError> {
     for key in [keys::follow_lag, keys::follow_coming, keys::follow_copied] {
         state.delete_long(key(name.name()))?;
     }

@@ -12,14 +12,13 @@ use crate::second_site::{ReplicaRecord, ReplicasAction};
 /// Stores or deletes the report of a replica, or asks all replicas for a new one.
 pub(super) fn change(state: &mut State<'_>, action: &ReplicasAction) -> Applied {
     match action {
-        ReplicasAction::Report { key, follower, base, added, removed } => {
+        ReplicasAction::Report { key, replica, base, added, removed } => {
             let stored: Option<ReplicaRecord> = state.get(&keys::replica(key))?;
             if stored.map_or(0, |record| record.revision) != *base {
                 return Ok(Err(Refusal::FollowConflict("another report has arrived in the meantime".to_owned())));
             }
             change_images(state, key, added, removed)?;
-            let record =
-                ReplicaRecord { follower: follower.clone(), revision: state.index(), time_ms: state.time_ms() };
+            let record = ReplicaRecord { replica: replica.clone(), revision: state.index(), time_ms: state.time_ms() };
             state.replace(keys::replica(key), &record)?;
         }
         ReplicasAction::Forget(key) => {

@@ -30,15 +30,15 @@ pub(super) fn revoke_key_with_account(state: &mut State<'_>, change: &AccountsCh
     }
 
     let is_own = |name: &str| accounts.iter().any(|account| account == name);
-    let mut has_ended = change.revoked.iter().any(|name| is_own(name));
-    has_ended |= change.documents.changes.iter().any(|it| it.text.is_none() && is_own(it.name.as_str()));
+    let mut is_revoked = change.revoked.iter().any(|name| is_own(name));
+    is_revoked |= change.documents.changes.iter().any(|it| it.text.is_none() && is_own(it.name.as_str()));
     for held in change.held.iter().filter(|held| is_own(held.account.as_str())) {
-        has_ended |= state.held_by(&held.account)?.iter().any(|secret| !held.secrets.contains(secret));
+        is_revoked |= state.held_by(&held.account)?.iter().any(|secret| !held.secrets.contains(secret));
     }
     for fingerprint in &change.disabled {
-        has_ended |= state.holders(*fingerprint, 1)?.iter().any(|holder| is_own(holder.as_str()));
+        is_revoked |= state.holders(*fingerprint, 1)?.iter().any(|holder| is_own(holder.as_str()));
     }
-    if has_ended {
+    if is_revoked {
         state.replace(keys::restore(), &RestoreRecord { key: None, ..record })?;
     }
     Ok(())

@@ -12,7 +12,7 @@ use crate::provenance::{CopyOrigin, Provenance};
 use crate::records::{DocumentVersion, ManifestRecord};
 use crate::restore::RestoreStage;
 
-/// Loads documents and ended secrets. `made_ms` is the time of the blocks among them.
+/// Loads documents and revoked secrets. `made_ms` is the time of the blocks among them.
 pub(super) fn documents(state: &mut State<'_>, change: &AccountsChange, made_ms: u64) -> Applied {
     if state.restore()?.stage != RestoreStage::Documents {
         return Ok(Err(Refusal::RestoreConflict("the restore no longer takes documents".to_owned())));

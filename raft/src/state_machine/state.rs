@@ -217,10 +217,10 @@ impl<'a> State<'a> {
 
     /// Records the next changes as copies that the document `follow` has made.
     pub(super) fn copy_from(&mut self, origin: &CopyOrigin, follow: &DocumentName) {
-        let follower = Actor::Replica(follow.name()).to_string();
+        let replica = Actor::Replica(follow.name()).to_string();
         self.actor = match &origin.actor {
-            Some(original) => actor::copied(original, &follower),
-            None => follower,
+            Some(original) => actor::copied(original, &replica),
+            None => replica,
         };
         self.notes = origin.notes;
     }

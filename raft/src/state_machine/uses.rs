@@ -25,7 +25,7 @@ pub(super) fn begin_uses(
                     let queued = Candidate::Link(repository.clone(), digest);
                     state.delete(keys::candidate(link.unused_since_ms, &queued));
                 }
-                quotas::unmark(state, repository, &digest, &link)?;
+                quotas::clear_flag(state, repository, &digest, &link)?;
                 link.uses += 1;
                 state.put(key, &link)?;
             }
@@ -119,7 +119,7 @@ pub(super) fn link_ends(
     digest: &Digest,
     link: &LinkRecord,
 ) -> Result<(), StorageError> {
-    quotas::unmark(state, repository, digest, link)?;
+    quotas::clear_flag(state, repository, digest, link)?;
     match link.uses {
         0 => state.delete(keys::candidate(link.unused_since_ms, &Candidate::Link(repository.clone(), *digest))),
         uses => count_unlinked_uses(state, repository, &[*digest], uses as i64)?,

@@ -40,7 +40,7 @@ use crate::http::revision::{self, answer, at_revision};
 use crate::node::Node;
 use crate::registry::oci::past;
 use crate::registry::oci::restore::Restore;
-use crate::registry::other_clusters::replicas::FollowerStatus;
+use crate::registry::other_clusters::replicas::ReplicaStatus;
 use crate::values::text;
 use crate::values::timestamp::rfc3339;
 pub(super) use applying::{change, put_on_terms, retention_with, unavailable};
@@ -110,7 +110,7 @@ pub(crate) struct DocumentChanges {
     pub(crate) unconfirmed: Vec<String>,
     /// If a block is among them: the sites that follow this one, and have not confirmed the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) unconfirmed_followers: Vec<FollowerStatus>,
+    pub(crate) unconfirmed_followers: Vec<ReplicaStatus>,
 }
 
 impl DocumentChanges {
@@ -440,7 +440,7 @@ async fn concluded(node: &Node, request: &HttpRequest, mut changes: Vec<ChangedD
         // A block that was skipped, or only planned, has no revision of its own.
         let made = last_block.min(node.consensus.registry().kind_revision(DocumentKind::Block).unwrap_or(last_block));
         response.unconfirmed_followers =
-            node.maintenance.followers().await_blocks(made, REPLICAS_WITHIN).await.unwrap_or_default();
+            node.maintenance.replicas().await_blocks(made, REPLICAS_WITHIN).await.unwrap_or_default();
     }
     response
 }

@@ -215,8 +215,8 @@ async fn confirm(node: &Node, changes: &mut [ChangedDocument]) {
             && !matches!(change.result, DocumentResult::Created | DocumentResult::Unchanged)
     };
     let Some(change) = changes.iter_mut().rfind(may_revoke_token) else { return };
-    let followers = node.maintenance.followers().statuses().await;
-    if !unconfirmed.is_empty() || !followers.is_ok_and(|followers| followers.iter().all(|follower| !follower.silent)) {
+    let replicas = node.maintenance.replicas().statuses().await;
+    if !unconfirmed.is_empty() || !replicas.is_ok_and(|replicas| replicas.iter().all(|replica| !replica.silent)) {
         change.warnings.push("a node or a replica site may accept revoked tokens until it has caught up".to_owned());
     }
 }

@@ -1,20 +1,20 @@
-//! Warns of the nodes and sites that may still accept a password or a token that has ended.
+//! Warns of the nodes and sites that may still accept a password or a token that has been revoked.
 
 use flotilla_raft::secrets::affects_secrets;
 
 use super::{ChangedDocument, DocumentResult};
 use crate::node::Node;
-use crate::registry::other_clusters::replicas::FollowerStatus;
+use crate::registry::other_clusters::replicas::ReplicaStatus;
 
-/// Adds the warnings to the last change that may have ended a secret. They are not in the field `unconfirmed`, because that
+/// Adds the warnings to the last change that may have revoked a secret. They are not in the field `unconfirmed`, because that
 /// makes `flotilla apply` fail.
 pub(super) async fn warn_of_secrets(node: &Node, changes: &mut [ChangedDocument]) {
     // The copy of an account is skipped even if its secrets end.
-    let may_end_secret = |change: &ChangedDocument| {
+    let may_revoke_secret = |change: &ChangedDocument| {
         affects_secrets(&change.document)
             && !matches!(change.result, DocumentResult::Created | DocumentResult::Unchanged)
     };
-    let Some(change) = changes.iter_mut().rfind(|change| may_end_secret(change)) else { return };
+    let Some(change) = changes.iter_mut().rfind(|change| may_revoke_secret(change)) else { return };
 
     let nodes = node.consensus.wait_applied_everywhere(change.revision.max(node.consensus.applied_index())).await;
     if !nodes.is_empty() {
@@ -23,8 +23,8 @@ pub(super) async fn warn_of_secrets(node: &Node, changes: &mut [ChangedDocument]
             .warnings
             .push(format!("these nodes may accept revoked passwords and tokens until they have caught up: {nodes}"));
     }
-    match node.maintenance.followers().statuses().await {
-        Ok(followers) => change.warnings.extend(followers.iter().filter_map(replica_warning)),
+    match node.maintenance.replicas().statuses().await {
+        Ok(replicas) => change.warnings.extend(replicas.iter().filter_map(replica_warning)),
         Err(_) => change
             .warnings
             .push("cannot tell whether other sites have this change: see `flotilla follow status`".into()),
@@ -32,13 +32,13 @@ pub(super) async fn warn_of_secrets(node: &Node, changes: &mut [ChangedDocument]
 }
 
 /// The warning about a replica that is silent. The others learn of a change within seconds.
-pub(crate) fn replica_warning(follower: &FollowerStatus) -> Option<String> {
-    if !follower.silent {
+pub(crate) fn replica_warning(replica: &ReplicaStatus) -> Option<String> {
+    if !replica.silent {
         return None;
     }
     Some(format!(
-        "the follower {} last asked at {}. If it copies accounts, it accepts revoked passwords and tokens until it has caught up",
-        follower.name(),
-        follower.last_contact
+        "the replica {} last asked at {}. If it copies accounts, it accepts revoked passwords and tokens until it has caught up",
+        replica.name(),
+        replica.last_contact
     ))
 }

@@ -109,7 +109,7 @@ async fn revoke_user_tokens(query: &Query, name: &str, client: &str) -> anyhow::
 
 async fn replica_warnings(node: &Node) -> anyhow::Result<Vec<String>> {
     let (list, _): (FollowList, _) = node.get("/api/v1/follows").await?;
-    Ok(list.followers.iter().filter_map(replica_warning).collect())
+    Ok(list.replicas.iter().filter_map(replica_warning).collect())
 }
 
 /// Names the right command if a revocation was refused for an account that is a robot.

@@ -7,7 +7,7 @@ use flotilla_raft::names::SCANS;
 
 use crate::api::follows::FollowList;
 use crate::registry::image::ShortDigest;
-use crate::registry::other_clusters::replicas::FollowerStatus;
+use crate::registry::other_clusters::replicas::ReplicaStatus;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
 use crate::terminal::output::{counted, table, time};
 use crate::values::timestamp::duration;
@@ -32,10 +32,10 @@ pub(super) fn handed_over(status: &FollowStatus) -> String {
 
 /// The sites that this one follows, and those that follow it.
 pub(super) fn sites(list: &FollowList) -> String {
-    match (&list.follows[..], &list.followers[..]) {
+    match (&list.follows[..], &list.replicas[..]) {
         (follows, []) => overview(follows),
-        ([], others) => followers(others),
-        (follows, others) => format!("{}\n\n{}", overview(follows), followers(others)),
+        ([], others) => replicas(others),
+        (follows, others) => format!("{}\n\n{}", overview(follows), replicas(others)),
     }
 }
 
@@ -62,20 +62,20 @@ pub(in crate::cli) fn overview(follows: &[FollowStatus]) -> String {
     lines.join("\n")
 }
 
-fn followers(followers: &[FollowerStatus]) -> String {
-    let mut table = table(["follower", "repositories", "revision", "lag", ""]);
-    for follower in followers {
-        let lag = duration(Duration::from_secs(follower.lag_seconds));
-        let note = match follower {
-            FollowerStatus { silent: true, last_contact, .. } => format!("silent since {}", time(last_contact)),
-            FollowerStatus { revision: None, .. } => "comparing, or stopped: see its own status".to_owned(),
+fn replicas(replicas: &[ReplicaStatus]) -> String {
+    let mut table = table(["replica", "repositories", "revision", "lag", ""]);
+    for replica in replicas {
+        let lag = duration(Duration::from_secs(replica.lag_seconds));
+        let note = match replica {
+            ReplicaStatus { silent: true, last_contact, .. } => format!("silent since {}", time(last_contact)),
+            ReplicaStatus { revision: None, .. } => "comparing, or stopped: see its own status".to_owned(),
             _ => String::new(),
         };
         table.add_row([
-            follower.name(),
-            follower.repositories.join(", "),
-            follower.revision.map_or("-".to_owned(), |revision| revision.to_string()),
-            if follower.lag_seconds > 0 { lag } else { "none".to_owned() },
+            replica.name(),
+            replica.repositories.join(", "),
+            replica.revision.map_or("-".to_owned(), |revision| revision.to_string()),
+            if replica.lag_seconds > 0 { lag } else { "none".to_owned() },
             note,
         ]);
     }

@@ -12,7 +12,7 @@ use crate::process::problems::{Problem, ProblemKind};
 /// The most accounts that are reported.
 const REPORTED_MAX: usize = 20;
 
-/// The accounts with a token of another robot, or with a secret that has ended. Does blocking I/O.
+/// The accounts with a token of another robot, or with a secret that has been revoked. Does blocking I/O.
 pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let registry = node.consensus.registry();
     let mut found = BTreeMap::new();
@@ -26,7 +26,7 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
                 (format!("{} and {subject} have the same token", Actor::Robot(first)), "each of them")
             } else if disabled.contains(&secret.named) {
                 (format!("{subject} has a token that has been revoked at one of two sites, and no longer works"), "it")
-            } else if registry.has_ended(secret.plain)? || registry.has_ended(secret.named)? {
+            } else if registry.is_revoked(secret.plain)? || registry.is_revoked(secret.named)? {
                 (format!("{subject} has a token that has been revoked for another robot, or in a backup"), "it")
             } else {
                 continue;
@@ -36,7 +36,7 @@ pub(super) fn reused_secrets(node: &Node) -> Result<Vec<Problem>, StorageError> 
         }
     }
     for user in node.documents.users(registry)?.into_iter().map(|user| user.content) {
-        if registry.has_ended(user.secret().named)? {
+        if registry.is_revoked(user.secret().named)? {
             let subject = Actor::User(&user.name).to_string();
             let how = match disabled.contains(&user.secret().named) {
                 true => "at one of two sites, and no longer works",

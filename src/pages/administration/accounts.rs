@@ -15,7 +15,6 @@ use crate::documents::access::Permission;
 use crate::documents::account::{Robot, User};
 use crate::documents::in_force::{InForce, Versioned};
 use crate::documents::issuer::Issuer;
-use crate::documents::source::listed;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
@@ -23,6 +22,7 @@ use crate::pages::addresses::{in_query, of_team, public_url};
 use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::view::View;
+use crate::values::text::first_of;
 
 /// How long before its end a token stands out.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 60 * 60);
@@ -137,7 +137,7 @@ fn kinds(found: &MatchingAccounts, current: DocumentKind, search: &str) -> Marku
 }
 
 fn unreadable(names: &[DocumentName]) -> Markup {
-    let names = listed(names, 10);
+    let names = first_of(names, 10);
     ui::note(Tone::Warning, format!("This release cannot read {names}. The tab Cluster says why."))
 }
 

@@ -11,7 +11,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::ui::{self, Icon, Tone};
-use crate::registry::other_clusters::replicas::FollowerStatus;
+use crate::registry::other_clusters::replicas::ReplicaStatus;
 use crate::registry::view::View;
 use crate::second_site::{FollowState, FollowStatus};
 
@@ -21,7 +21,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let freshness = node.catch_up().await?;
     let registry = View::of(&request)?.everything()?;
     // This also asks the other nodes what they have heard, so it comes first.
-    let followers = node.maintenance.followers().statuses().await?;
+    let replicas = node.maintenance.replicas().statuses().await?;
     let sites = node.second_sites.clone();
     let sources = blocking_http(move || sites.statuses()).await?;
     let in_force = node.documents.clone();
@@ -31,14 +31,14 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let follow_of = |name: &str| follows.iter().map(|(_, follow)| &*follow.content).find(|follow| follow.name == name);
     let head = html! { th { "Site" } th { "State" } th { "Repositories" } th { "Lag" } th { "Last contact" } };
     let source_rows = html! { @for source in &sources { (primary_row(source, follow_of(&source.name), now_ms)) } };
-    let replica_rows = html! { @for follower in &followers { (replica_row(follower, now_ms)) } };
+    let replica_rows = html! { @for replica in &replicas { (replica_row(replica, now_ms)) } };
     let content = html! {
-        @if sources.is_empty() && followers.is_empty() { (nothing()) }
+        @if sources.is_empty() && replicas.is_empty() { (nothing()) }
         @if !sources.is_empty() {
             h2 { "Sites that this one follows" }
             (ui::flowing_table("Sites that this one follows", &head, &source_rows))
         }
-        @if !followers.is_empty() {
+        @if !replicas.is_empty() {
             h2 { "Sites that follow this one" }
             (ui::flowing_table("Sites that follow this one", &head, &replica_rows))
         }
@@ -94,27 +94,27 @@ fn primary_state(status: &FollowStatus) -> Markup {
     ui::badge(tone, None, words)
 }
 
-fn replica_row(follower: &FollowerStatus, now_ms: u64) -> Markup {
-    let (tone, state) = if follower.silent {
+fn replica_row(replica: &ReplicaStatus, now_ms: u64) -> Markup {
+    let (tone, state) = if replica.silent {
         (Tone::Warning, "Silent")
-    } else if follower.revision.is_none() {
+    } else if replica.revision.is_none() {
         (Tone::Info, "Not known to be complete")
-    } else if follower.lag_seconds > 0 {
+    } else if replica.lag_seconds > 0 {
         (Tone::Warning, "Behind")
     } else {
         (Tone::Good, "Up to date")
     };
     html! { tr {
         td.name {
-            @if follower.account.is_empty() { "A site without a login" } @else { strong { (ui::account(&follower.account)) } }
-            small { "Cluster " (follower.cluster) }
+            @if replica.account.is_empty() { "A site without a login" } @else { strong { (ui::account(&replica.account)) } }
+            small { "Cluster " (replica.cluster) }
         }
         td.wrap {
             (ui::badge(tone, None, state))
         }
-        td.wrap { (repositories(&follower.repositories)) }
-        td.nowrap data-label="Lag" { (lag(follower.lag_seconds)) }
-        td data-label="Last contact" { (ui::ago_at(now_ms, &follower.last_contact)) }
+        td.wrap { (repositories(&replica.repositories)) }
+        td.nowrap data-label="Lag" { (lag(replica.lag_seconds)) }
+        td data-label="Last contact" { (ui::ago_at(now_ms, &replica.last_contact)) }
     } }
 }
 

@@ -66,7 +66,7 @@ impl SignedRows {
     }
 
     /// Marks a row if it differs from what the sentence says.
-    fn mark(self, is_verified: bool) -> Markup {
+    fn badge(self, is_verified: bool) -> Markup {
         html! { @if self == Self::Partly && !is_verified { " " (unverified()) } }
     }
 }
@@ -116,7 +116,7 @@ fn findings_table(inspection: &Inspection) -> Markup {
     let rows = html! { @for one in &inspection.findings { tr {
         td.name {
             (ui::advisory(&one.id))
-            (signed.mark(one.is_verified))
+            (signed.badge(one.is_verified))
             @if !one.aliases.is_empty() { small { bdi { (limited(&one.aliases)) } } }
         }
         td { (ui::severity(one.severity, capitalized(&one.severity.to_string()))) }
@@ -153,7 +153,7 @@ fn packages_table(inspection: &Inspection) -> Markup {
     let signed = SignedRows::of(inspection.packages.iter().map(|one| one.is_verified));
     let head = html! { th { "Package" } th { "Version" } th.minor { "Type" } };
     let rows = html! { @for one in &inspection.packages { tr {
-        td.wrap { bdi { (limited(&one.name)) } (signed.mark(one.is_verified)) }
+        td.wrap { bdi { (limited(&one.name)) } (signed.badge(one.is_verified)) }
         td.wrap { bdi { (limited(&one.version)) } }
         td.wrap.minor { bdi { (limited(&one.kind)) } }
     } } };

@@ -70,9 +70,9 @@ named_enum! {
         HookFailing = "hook_failing",
         /// In the last day, a hook has missed events that were no longer kept, or has dropped a message that a chat refused.
         HookGap = "hook_gap",
-        /// A follower has failed to start or to continue for ten seconds, or is five minutes behind its source.
+        /// A replica has failed to start or to continue for ten seconds, or is five minutes behind its primary.
         FollowBehind = "follow_behind",
-        /// A follower waits for a decision or a permission, or both sites lead, or neither does.
+        /// A replica waits for a decision or a permission, or both sites lead, or neither does.
         FollowStopped = "follow_stopped",
         /// In the last ten minutes, logins failed for a reason that an operator can fix.
         LoginsRefused = "logins_refused",

@@ -57,8 +57,8 @@ impl BlindSpot {
         }
     }
 
-    fn of_replica(follower: &ReplicaState) -> Option<Self> {
-        let (what, remedy) = match follower.doubt? {
+    fn of_replica(replica: &ReplicaState) -> Option<Self> {
+        let (what, remedy) = match replica.doubt? {
             ReplicaDoubt::Silent => ("is silent", "start it, or take the permission follow from its account"),
             ReplicaDoubt::Unreported => ("has not reported lately", "try again, or read its log"),
             ReplicaDoubt::Unsure => (
@@ -66,8 +66,8 @@ impl BlindSpot {
                 "try again, or run `flotilla status` there",
             ),
         };
-        let spot = Self::everywhere(format!("a replica site {what}"), format!("{}: {remedy}", follower.name));
-        Some(Self { scope: Some(follower.scope.clone()), ..spot })
+        let spot = Self::everywhere(format!("a replica site {what}"), format!("{}: {remedy}", replica.name));
+        Some(Self { scope: Some(replica.scope.clone()), ..spot })
     }
 
     pub(super) fn applies_to(&self, repository: &RepositoryName) -> bool {
@@ -84,17 +84,17 @@ impl Maintenance {
     /// Whether images in `scope` may run although the last search has not found them. The site `besides` does not count
     /// as a replica.
     pub(crate) async fn may_miss_running(&self, scope: &FollowScope, besides: Uuid) -> Result<bool, StorageError> {
-        let mut followers = self.followers().states().await?;
-        followers.retain(|follower| follower.cluster != besides && follower.scope.overlaps(scope));
-        Ok(!self.blind_spots_of_others(&followers).await?.is_empty())
+        let mut replicas = self.replicas().states().await?;
+        replicas.retain(|replica| replica.cluster != besides && replica.scope.overlaps(scope));
+        Ok(!self.blind_spots_of_others(&replicas).await?.is_empty())
     }
 
     /// What Kubernetes and these replicas have not said. Call it after a search for the images in use.
     pub(super) async fn blind_spots_of_others(
         &self,
-        followers: &[ReplicaState],
+        replicas: &[ReplicaState],
     ) -> Result<Vec<BlindSpot>, StorageError> {
-        let mut spots = Vec::from_iter(followers.iter().filter_map(BlindSpot::of_replica));
+        let mut spots = Vec::from_iter(replicas.iter().filter_map(BlindSpot::of_replica));
         let clusters = self.reporters().current().await?;
         for silence in clusters.iter().filter_map(|cluster| cluster.silence()) {
             let detail = format!("{silence}: see `flotilla reporter list`");

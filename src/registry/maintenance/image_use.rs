@@ -62,14 +62,14 @@ impl Maintenance {
             Ok(Err(error)) => spots.push(BlindSpot::of_kubernetes(format!("{:#}", anyhow::Error::from(error)))),
             Err(_) => spots.push(BlindSpot::of_kubernetes(LATE.to_owned())),
         }
-        let followers = self.followers().states().await?;
-        spots.extend(self.blind_spots_of_others(&followers).await?);
+        let replicas = self.replicas().states().await?;
+        spots.extend(self.blind_spots_of_others(&replicas).await?);
         spots.extend(self.blind_spots_of_counts().await?);
         Ok(UseEvidence {
             spots,
             since_ms: self.consensus.agreed_now_ms().saturating_sub(UNUSED_AFTER_MS),
             running,
-            followed: followers.into_iter().map(|follower| follower.scope).collect(),
+            followed: replicas.into_iter().map(|replica| replica.scope).collect(),
         })
     }
 }

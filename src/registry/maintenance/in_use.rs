@@ -234,7 +234,7 @@ impl Maintenance {
     /// Fails if a cluster is silent or has not reported in time. Nothing may be deleted then.
     pub(super) async fn renew_reports(&self, max_wait: Duration) -> Result<bool, CollectError> {
         let has_clusters = self.renew_cluster_reports(max_wait).await?;
-        let has_replicas = self.followers().renew_reports(max_wait.min(REPLICAS_TIMEOUT)).await;
+        let has_replicas = self.replicas().renew_reports(max_wait.min(REPLICAS_TIMEOUT)).await;
         if !has_replicas.map_err(CollectError::Pulls)? {
             return Ok(has_clusters);
         }
@@ -292,8 +292,8 @@ impl Maintenance {
         let signatures = blocking(move || documents.signature_repositories(&registry)).await??;
         let own = self.own_workloads(age).await?;
         let others = self.reporters().all().await?;
-        let followers = self.followers().clone();
-        let at_replicas = blocking(move || followers.images(besides)).await??;
+        let replicas = self.replicas().clone();
+        let at_replicas = blocking(move || replicas.images(besides)).await??;
         if own.is_none() && others.is_empty() && at_replicas.is_empty() {
             return Ok(InUse { signatures, ..InUse::default() });
         }

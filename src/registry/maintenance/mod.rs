@@ -80,7 +80,7 @@ struct Own {
     /// Knows which images run in other clusters.
     reporters: Reporters,
     /// Knows which images are in use at the sites that follow this one.
-    followers: Replicas,
+    replicas: Replicas,
     contacts: Contacts,
     permissions: Mutex<ListPermissions>,
     /// The Helm release that this node belongs to, if any.
@@ -108,7 +108,7 @@ impl Maintenance {
             pulls: Pulls::default(),
             storage_size: Mutex::default(),
             reporters: Reporters::new(consensus.clone(), blobs.peers().clone(), documents.clone()),
-            followers: Replicas::new(consensus.clone(), documents.clone(), contacts.clone(), config.auth == Auth::Off),
+            replicas: Replicas::new(consensus.clone(), documents.clone(), contacts.clone(), config.auth == Auth::Off),
             contacts,
             documents,
             kubernetes,
@@ -133,8 +133,8 @@ impl Maintenance {
     }
 
     /// The sites that follow this one.
-    pub(crate) fn followers(&self) -> &Replicas {
-        &self.own.followers
+    pub(crate) fn replicas(&self) -> &Replicas {
+        &self.own.replicas
     }
 
     /// When this site last heard from other sites.

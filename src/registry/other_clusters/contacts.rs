@@ -47,7 +47,8 @@ pub(crate) struct PrimaryContact {
 /// The last request of a replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReplicaContact {
-    pub(crate) follower: ReplicaIdentity,
+    #[serde(rename = "follower")]
+    pub(crate) replica: ReplicaIdentity,
     /// The revision of this site that the replica's tags equal.
     pub(crate) revision: Option<u64>,
     /// How far the replica is behind, according to the replica.
@@ -72,7 +73,8 @@ pub(crate) struct Aged<T> {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct KnownContacts {
     sources: BTreeMap<DocumentName, Aged<PrimaryContact>>,
-    followers: BTreeMap<String, Aged<ReplicaContact>>,
+    #[serde(rename = "followers")]
+    replicas: BTreeMap<String, Aged<ReplicaContact>>,
 }
 
 /// A contact in the memory of this node.
@@ -123,15 +125,15 @@ pub(crate) struct Contacts {
     consensus: Consensus,
     peers: PeerClient,
     sources: Arc<Mutex<Newest<DocumentName, PrimaryContact>>>,
-    followers: Arc<Mutex<Newest<String, ReplicaContact>>>,
+    replicas: Arc<Mutex<Newest<String, ReplicaContact>>>,
 }
 
 impl Contacts {
     /// Creates an empty set of contacts.
     pub(crate) fn new(consensus: Consensus, peers: PeerClient) -> Self {
         let sources = Arc::new(Mutex::new(Newest(BTreeMap::new())));
-        let followers = Arc::new(Mutex::new(Newest(BTreeMap::new())));
-        Self { consensus, peers, sources, followers }
+        let replicas = Arc::new(Mutex::new(Newest(BTreeMap::new())));
+        Self { consensus, peers, sources, replicas }
     }
 
     /// Notes that the other site of a document has just answered.
@@ -141,7 +143,7 @@ impl Contacts {
 
     /// Notes that a replica has just asked.
     pub(crate) fn hear_replica(&self, key: String, contact: ReplicaContact) {
-        self.followers.lock().add(key, Aged { contact, age: Duration::ZERO });
+        self.replicas.lock().add(key, Aged { contact, age: Duration::ZERO });
     }
 
     /// The last answer of the site that a `follow` document names.
@@ -150,18 +152,18 @@ impl Contacts {
     }
 
     /// The last request of the replica with this key.
-    pub(crate) fn follower(&self, key: &String) -> Option<Aged<ReplicaContact>> {
-        self.followers.lock().get(key)
+    pub(crate) fn replica(&self, key: &String) -> Option<Aged<ReplicaContact>> {
+        self.replicas.lock().get(key)
     }
 
     /// The last request of each replica, by its key.
-    pub(crate) fn followers(&self) -> BTreeMap<String, Aged<ReplicaContact>> {
-        self.followers.lock().all()
+    pub(crate) fn replicas(&self) -> BTreeMap<String, Aged<ReplicaContact>> {
+        self.replicas.lock().all()
     }
 
     /// All contacts, in the form in which they are sent to another node.
     pub(crate) fn known(&self) -> KnownContacts {
-        KnownContacts { sources: self.sources.lock().all(), followers: self.followers() }
+        KnownContacts { sources: self.sources.lock().all(), replicas: self.replicas() }
     }
 
     /// Adds what the other nodes know, as far as they answer.
@@ -179,8 +181,8 @@ impl Contacts {
             for (document, heard) in known.sources {
                 self.sources.lock().add(document, Aged { age: heard.age + began.elapsed(), ..heard });
             }
-            for (key, heard) in known.followers {
-                self.followers.lock().add(key, Aged { age: heard.age + began.elapsed(), ..heard });
+            for (key, heard) in known.replicas {
+                self.replicas.lock().add(key, Aged { age: heard.age + began.elapsed(), ..heard });
             }
         }
     }

@@ -14,8 +14,8 @@ pub(super) const COUNTS_MAX: usize = 20_000;
 
 /// How often a manifest was pulled at a replica on one day.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct FollowerCount {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = FollowerCount))]
+pub(crate) struct ReplicaCount {
     #[cfg_attr(test, schema(value_type = String))]
     repository: RepositoryName,
     #[cfg_attr(test, schema(value_type = String))]
@@ -26,7 +26,7 @@ pub(crate) struct FollowerCount {
     pulls: u32,
 }
 
-impl FollowerCount {
+impl ReplicaCount {
     /// The counts that this site reports to `source`: those that may have changed since `since_ms`, and the newest if
     /// there are too many. Does blocking I/O.
     pub(crate) fn since(
@@ -52,7 +52,7 @@ impl FollowerCount {
     }
 }
 
-fn keep_newest(counts: &mut Vec<FollowerCount>) {
+fn keep_newest(counts: &mut Vec<ReplicaCount>) {
     counts.sort_by_key(|count| Reverse(count.time_ms));
     counts.truncate(COUNTS_MAX);
 }
@@ -60,19 +60,19 @@ fn keep_newest(counts: &mut Vec<FollowerCount>) {
 /// The reported counts that would change the state, oldest first. Does blocking I/O.
 pub(super) fn new_totals(
     registry: &Registry,
-    follower: &ReplicaIdentity,
-    mut counts: Vec<FollowerCount>,
+    replica: &ReplicaIdentity,
+    mut counts: Vec<ReplicaCount>,
     now_ms: u64,
 ) -> Result<Vec<DailyPulls>, StorageError> {
     counts.sort_by_key(|count| count.time_ms);
     let mut totals = Vec::new();
-    for FollowerCount { repository, digest, time_ms, pulls } in counts {
-        if !follower.scope.covers(repository.as_str()) || registry.manifest(&repository, &digest)?.is_none() {
+    for ReplicaCount { repository, digest, time_ms, pulls } in counts {
+        if !replica.scope.covers(repository.as_str()) || registry.manifest(&repository, &digest)?.is_none() {
             continue;
         }
         let mut stored = registry.pull_counts(&repository, &digest)?;
         let total = DailyPulls { repository, digest, time_ms, pulls };
-        if stored.add_total(follower.cluster, &total, now_ms).is_some() {
+        if stored.add_total(replica.cluster, &total, now_ms).is_some() {
             totals.push(total);
         }
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::protocol::{ENTRIES_MAX, at_most};
-use super::replica_counts::{COUNTS_MAX, FollowerCount, new_totals};
+use super::replica_counts::{COUNTS_MAX, ReplicaCount, new_totals};
 use super::{LOOK_EVERY, differences};
 use crate::documents::access::{ADMINS, Permission, subjects};
 use crate::documents::in_force::InForce;
@@ -40,8 +40,8 @@ const ONE_ENTRY: usize = 200;
 
 /// What is in use at a replica.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct FollowerReport {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = FollowerReport))]
+pub(crate) struct ReplicaReport {
     /// Whether `images` is known. If not, the last list stays.
     pub(crate) has_images: bool,
     /// Up to 50,000 images that run or can start there, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
@@ -49,18 +49,18 @@ pub(crate) struct FollowerReport {
     pub(crate) images: Vec<String>,
     /// Up to 50,000 manifests that were pulled there.
     #[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")]
-    pub(crate) pulls: Vec<FollowerPull>,
+    pub(crate) pulls: Vec<ReplicaPull>,
     /// Up to 20,000 counts of pulls there.
     #[serde(default, deserialize_with = "at_most::<COUNTS_MAX, _, _>")]
-    pub(crate) counts: Vec<FollowerCount>,
+    pub(crate) counts: Vec<ReplicaCount>,
     /// Whether `images` may be incomplete, for example because a Kubernetes cluster is silent.
     pub(crate) is_unsure: bool,
 }
 
 /// The last pull of a manifest at a replica.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct FollowerPull {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = FollowerPull))]
+pub(crate) struct ReplicaPull {
     #[cfg_attr(test, schema(value_type = String))]
     pub(crate) repository: RepositoryName,
     #[cfg_attr(test, schema(value_type = String))]
@@ -71,8 +71,8 @@ pub(crate) struct FollowerPull {
 
 /// A site that follows this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct FollowerStatus {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = FollowerStatus))]
+pub(crate) struct ReplicaStatus {
     /// The id of its cluster.
     pub(crate) cluster: String,
     /// The account that it logs in with; empty without logins.
@@ -93,7 +93,7 @@ pub(crate) struct FollowerStatus {
     pub(crate) lacks_teams: bool,
 }
 
-impl FollowerStatus {
+impl ReplicaStatus {
     /// The replica's cluster and account, for people.
     pub(crate) fn name(&self) -> String {
         if self.account.is_empty() { self.cluster.clone() } else { format!("{} ({})", self.cluster, self.account) }
@@ -102,7 +102,7 @@ impl FollowerStatus {
 
 /// A replica, and whether this site knows what is in use there.
 pub(crate) struct ReplicaState {
-    /// See [`FollowerStatus::name`].
+    /// See [`ReplicaStatus::name`].
     pub(crate) name: String,
     pub(crate) cluster: Uuid,
     pub(crate) scope: FollowScope,
@@ -143,7 +143,7 @@ impl UsedAtReplica {
 
 /// A replica that has asked lately, or has a report that still counts.
 struct KnownReplica {
-    follower: ReplicaIdentity,
+    replica: ReplicaIdentity,
     contact: Option<Aged<ReplicaContact>>,
     /// When the replica's report was last written, in milliseconds since the Unix epoch.
     reported_ms: u64,
@@ -155,7 +155,7 @@ impl KnownReplica {
         self.contact.as_ref().filter(|heard| heard.age < SILENT_AFTER).map(|heard| &heard.contact)
     }
 
-    fn status(&self, now_ms: u64) -> FollowerStatus {
+    fn status(&self, now_ms: u64) -> ReplicaStatus {
         let contact = self.contact.as_ref().map(|heard| &heard.contact);
         let age_ms = match &self.contact {
             Some(heard) => heard.age.as_millis() as u64,
@@ -163,10 +163,10 @@ impl KnownReplica {
         };
         let silent = self.active().is_none();
         let own_lag = contact.map_or(0, |contact| contact.lag_seconds);
-        FollowerStatus {
-            cluster: self.follower.cluster.to_string(),
-            account: self.follower.account.clone(),
-            repositories: self.follower.scope.0.clone(),
+        ReplicaStatus {
+            cluster: self.replica.cluster.to_string(),
+            account: self.replica.account.clone(),
+            repositories: self.replica.scope.0.clone(),
             revision: contact.and_then(|contact| contact.revision),
             lag_seconds: if silent { own_lag.saturating_add(age_ms / 1000) } else { own_lag },
             last_contact: rfc3339(now_ms.saturating_sub(age_ms)),
@@ -194,8 +194,8 @@ impl Replicas {
     }
 
     /// The key of a replica. It includes the account, so that no other account can replace its report.
-    pub(crate) fn key(follower: &ReplicaIdentity) -> String {
-        let text = format!("{} {} {}", follower.account, follower.cluster, follower.scope.0.join(","));
+    pub(crate) fn key(replica: &ReplicaIdentity) -> String {
+        let text = format!("{} {} {}", replica.account, replica.cluster, replica.scope.0.join(","));
         format!("{:.32}", Digest::of(Algorithm::Sha256, text.as_bytes()).hex())
     }
 
@@ -203,11 +203,11 @@ impl Replicas {
     pub(crate) fn images(&self, besides: Option<Uuid>) -> Result<Vec<UsedAtReplica>, StorageError> {
         let registry = self.consensus.registry();
         let mut found = Vec::new();
-        for (key, record) in registry.followers()? {
-            if Some(record.follower.cluster) == besides || !self.counts(&record)? {
+        for (key, record) in registry.replica_sites()? {
+            if Some(record.replica.cluster) == besides || !self.counts(&record)? {
                 continue;
             }
-            let may_follow = self.permission_of(&record.follower)?;
+            let may_follow = self.permission_of(&record.replica)?;
             let images = registry.replica_images(&key)?;
             let images = images.iter().filter_map(|entry| UsedAtReplica::parse(&entry.image));
             found.extend(images.filter(|image| may_follow(Some(image.repository()))));
@@ -221,18 +221,18 @@ impl Replicas {
     /// Whether a report is recent enough, and its account may still follow anything. Does blocking I/O.
     fn counts(&self, record: &ReplicaRecord) -> Result<bool, StorageError> {
         let is_recent = self.consensus.timeline()?.running_since_ms(record.time_ms) < COUNTS_FOR_MS;
-        Ok(is_recent && self.permission_of(&record.follower)?(None))
+        Ok(is_recent && self.permission_of(&record.replica)?(None))
     }
 
     /// Returns a function that says whether the account of a replica may currently follow a repository or, given
     /// `None`, any repository at all. Does blocking I/O.
     fn permission_of(
         &self,
-        follower: &ReplicaIdentity,
+        replica: &ReplicaIdentity,
     ) -> Result<impl Fn(Option<&RepositoryName>) -> bool + use<>, StorageError> {
         let registry = self.consensus.registry();
         // Other clients have no document, so their groups are those of their last login.
-        let groups = match Actor::parse(&follower.account) {
+        let groups = match Actor::parse(&replica.account) {
             Actor::Robot(name) => {
                 let robot = self.documents.robots(registry)?.into_iter().find(|robot| robot.content.name == name);
                 // No rule lets the robot of a team follow.
@@ -242,10 +242,10 @@ impl Replicas {
                 let user = self.documents.users(registry)?.into_iter().find(|user| user.content.name == name);
                 user.map(|user| user.content.groups.clone())
             }
-            _ => Some(follower.groups.clone()),
+            _ => Some(replica.groups.clone()),
         };
         let may_all = self.is_open || groups.iter().flatten().any(|group| group == ADMINS);
-        let subjects = groups.map(|groups| subjects(&follower.account, &groups)).unwrap_or_default();
+        let subjects = groups.map(|groups| subjects(&replica.account, &groups)).unwrap_or_default();
         let rules = self.documents.access(registry)?;
         Ok(move |repository: Option<&RepositoryName>| {
             may_all || rules.allowing(&subjects, Permission::Admin, Permission::Follow, repository).is_some()
@@ -256,27 +256,24 @@ impl Replicas {
     fn known(&self) -> Result<Vec<KnownReplica>, StorageError> {
         let registry = self.consensus.registry();
         let mut known = BTreeMap::new();
-        for (key, record) in registry.followers()? {
+        for (key, record) in registry.replica_sites()? {
             if self.counts(&record)? {
-                known.insert(
-                    key,
-                    KnownReplica { follower: record.follower, contact: None, reported_ms: record.time_ms },
-                );
+                known.insert(key, KnownReplica { replica: record.replica, contact: None, reported_ms: record.time_ms });
             }
         }
-        for (key, heard) in self.contacts.followers() {
-            let follower = heard.contact.follower.clone();
-            if known.contains_key(&key) || self.permission_of(&follower)?(None) {
-                known.insert(key, KnownReplica { follower, contact: Some(heard), reported_ms: 0 });
+        for (key, heard) in self.contacts.replicas() {
+            let replica = heard.contact.replica.clone();
+            if known.contains_key(&key) || self.permission_of(&replica)?(None) {
+                known.insert(key, KnownReplica { replica, contact: Some(heard), reported_ms: 0 });
             }
         }
         let mut known = Vec::from_iter(known.into_values());
         let records = registry.follows()?;
         let own = registry.cluster_id()?;
-        let active = Vec::from_iter(known.iter().filter(|it| it.active().is_some()).map(|it| it.follower.clone()));
+        let active = Vec::from_iter(known.iter().filter(|it| it.active().is_some()).map(|it| it.replica.clone()));
         // The roles have been swapped, or the replica has changed its repositories or its account.
         known.retain(|it| {
-            let ReplicaIdentity { cluster, scope, .. } = &it.follower;
+            let ReplicaIdentity { cluster, scope, .. } = &it.replica;
             let is_source = records
                 .iter()
                 .any(|record| record.role.copies() && record.source == Some(*cluster) && record.scope.overlaps(scope));
@@ -295,7 +292,7 @@ impl Replicas {
     }
 
     /// The status of each replica, for operators.
-    pub(crate) async fn statuses(&self) -> Result<Vec<FollowerStatus>, StorageError> {
+    pub(crate) async fn statuses(&self) -> Result<Vec<ReplicaStatus>, StorageError> {
         Ok(self.current().await?.iter().map(|known| known.status(self.consensus.now_ms())).collect())
     }
 
@@ -306,11 +303,11 @@ impl Replicas {
         let read = move || {
             let registry = consensus.registry();
             let timeline = consensus.timeline()?;
-            let reports = BTreeMap::from_iter(registry.followers()?);
+            let reports = BTreeMap::from_iter(registry.replica_sites()?);
             let is_renewed = |report: &ReplicaRecord| timeline.running_since_ms(report.time_ms) < 2 * RENEWED_EVERY_MS;
             let mut states = Vec::new();
             for known in all {
-                let key = Self::key(&known.follower);
+                let key = Self::key(&known.replica);
                 let doubt = match known.active() {
                     None => Some(ReplicaDoubt::Silent),
                     Some(_) if !reports.get(&key).is_some_and(is_renewed) => Some(ReplicaDoubt::Unreported),
@@ -318,7 +315,7 @@ impl Replicas {
                     Some(_) => None,
                 };
                 let name = known.status(timeline.now_ms).name();
-                states.push(ReplicaState { name, cluster: known.follower.cluster, scope: known.follower.scope, doubt });
+                states.push(ReplicaState { name, cluster: known.replica.cluster, scope: known.replica.scope, doubt });
             }
             Ok::<_, StorageError>(states)
         };
@@ -331,7 +328,7 @@ impl Replicas {
         &self,
         revision: u64,
         max_wait: Duration,
-    ) -> Result<Vec<FollowerStatus>, StorageError> {
+    ) -> Result<Vec<ReplicaStatus>, StorageError> {
         let has_them = |contact: &ReplicaContact| contact.blocks_revision >= revision;
         let left = self.await_all(max_wait, has_them).await?;
         Ok(left.iter().map(|known| known.status(self.consensus.now_ms())).collect())
@@ -344,7 +341,7 @@ impl Replicas {
     /// Fails without a quorum, or if stored data is damaged.
     pub(crate) async fn renew_reports(&self, max_wait: Duration) -> anyhow::Result<bool> {
         let known = self.current().await?;
-        if known.iter().all(|follower| follower.active().is_none()) {
+        if known.iter().all(|replica| replica.active().is_none()) {
             return Ok(false);
         }
         let asked = self.consensus.propose(Uuid::new_v4(), command(ReplicasAction::Ask)).await?.revision;
@@ -375,13 +372,13 @@ impl Replicas {
     ///
     /// # Errors
     /// 409 if there are too many replicas or another report interferes, 503 without a quorum.
-    pub(crate) async fn receive(&self, follower: ReplicaIdentity, report: FollowerReport) -> Result<(), HttpError> {
+    pub(crate) async fn receive(&self, replica: ReplicaIdentity, report: ReplicaReport) -> Result<(), HttpError> {
         let this = self.clone();
-        let sender = follower.clone();
+        let sender = replica.clone();
         let ReportPlan { forgotten, mut base, is_due, mut added, mut removed, pulls, totals, unsure } =
             blocking_http(move || this.plan(&sender, report)).await?;
         if unsure.is_set_first {
-            self.set_unsure(&follower, true).await?;
+            self.set_unsure(&replica, true).await?;
         }
         for key in forgotten {
             self.consensus.propose(Uuid::new_v4(), command(ReplicasAction::Forget(key))).await?;
@@ -395,61 +392,61 @@ impl Replicas {
             let added = added.split_off(added.len().saturating_sub(ONE_ENTRY));
             let removed = removed.split_off(removed.len().saturating_sub(ONE_ENTRY - added.len()));
             let action =
-                ReplicasAction::Report { key: Self::key(&follower), follower: follower.clone(), base, added, removed };
+                ReplicasAction::Report { key: Self::key(&replica), replica: replica.clone(), base, added, removed };
             let answer = self.consensus.propose(Uuid::new_v4(), command(action)).await?;
             answer.result?;
             base = answer.revision;
             is_written = true;
         }
         if unsure.is_cleared_last {
-            self.set_unsure(&follower, false).await?;
+            self.set_unsure(&replica, false).await?;
         }
         for batch in totals.chunks(ONE_ENTRY) {
-            let report = PullReport::Follower { cluster: follower.cluster, totals: batch.to_vec() };
+            let report = PullReport::Replica { cluster: replica.cluster, totals: batch.to_vec() };
             self.consensus.propose(Uuid::new_v4(), Command::CountPulls(report)).await?;
         }
         Ok(())
     }
 
-    async fn set_unsure(&self, follower: &ReplicaIdentity, is_unsure: bool) -> Result<(), HttpError> {
-        let action = ReplicasAction::SetUnsure { key: Self::key(follower), is_unsure };
+    async fn set_unsure(&self, replica: &ReplicaIdentity, is_unsure: bool) -> Result<(), HttpError> {
+        let action = ReplicasAction::SetUnsure { key: Self::key(replica), is_unsure };
         self.consensus.propose(Uuid::new_v4(), command(action)).await?;
         Ok(())
     }
 
     /// Compares a report with the state. Does blocking I/O.
-    fn plan(&self, follower: &ReplicaIdentity, report: FollowerReport) -> Result<ReportPlan, HttpError> {
+    fn plan(&self, replica: &ReplicaIdentity, report: ReplicaReport) -> Result<ReportPlan, HttpError> {
         let registry = self.consensus.registry();
         let now_ms = self.consensus.now_ms();
         // No replica could report while this site was off.
         let timeline = self.consensus.timeline()?;
-        let key = Self::key(follower);
+        let key = Self::key(replica);
         let mut plan = ReportPlan { is_due: true, ..ReportPlan::default() };
         let mut others = Vec::new();
-        for (other_key, record) in registry.followers()? {
+        for (other_key, record) in registry.replica_sites()? {
             if other_key == key {
                 plan.base = record.revision;
-                plan.is_due = record.follower != *follower || now_ms.abs_diff(record.time_ms) >= RENEWED_EVERY_MS;
+                plan.is_due = record.replica != *replica || now_ms.abs_diff(record.time_ms) >= RENEWED_EVERY_MS;
             } else if timeline.running_since_ms(record.time_ms) >= COUNTS_FOR_MS {
                 plan.forgotten.push(other_key);
             } else {
-                others.push(record.follower.account);
+                others.push(record.replica.account);
             }
         }
-        let of_account = others.iter().filter(|account| **account == follower.account).count();
+        let of_account = others.iter().filter(|account| **account == replica.account).count();
         if plan.base == 0 && (others.len() >= REPLICAS_MAX || of_account >= OF_ONE_ACCOUNT_MAX) {
             return Err(HttpError::conflict(format!(
-                "a site takes reports from {REPLICAS_MAX} followers, and from {OF_ONE_ACCOUNT_MAX} with one account: give this \
-                 one an account of its own, or let it follow another follower"
+                "a site takes reports from {REPLICAS_MAX} replicas, and from {OF_ONE_ACCOUNT_MAX} with one account: give this \
+                 one an account of its own, or let it follow another replica"
             )));
         }
         if report.has_images {
-            let images = existing(registry, follower, report.images)?;
+            let images = existing(registry, replica, report.images)?;
             (plan.added, plan.removed) = differences(registry.replica_images(&key)?, images);
         }
-        for FollowerPull { repository, digest, age_ms } in report.pulls {
+        for ReplicaPull { repository, digest, age_ms } in report.pulls {
             let time_ms = now_ms.saturating_sub(age_ms);
-            if follower.scope.covers(repository.as_str())
+            if replica.scope.covers(repository.as_str())
                 && time_ms >= registry.pulled_ms(&repository, &digest)?.unwrap_or(0) + PULL_ACCURACY_MS
                 && registry.manifest(&repository, &digest)?.is_some()
             {
@@ -459,7 +456,7 @@ impl Replicas {
         let is_unsure = report.is_unsure || !report.has_images;
         let has_new_uses = !plan.pulls.is_empty() || !plan.added.is_empty();
         plan.unsure = UnsureSteps::of(registry.is_replica_unsure(&key)?, is_unsure, has_new_uses);
-        plan.totals = new_totals(registry, follower, report.counts, now_ms)?;
+        plan.totals = new_totals(registry, replica, report.counts, now_ms)?;
         Ok(plan)
     }
 }
@@ -499,13 +496,13 @@ impl UnsureSteps {
 /// The reported images that exist here and are in repositories that the replica follows. Does blocking I/O.
 fn existing(
     registry: &Registry,
-    follower: &ReplicaIdentity,
+    replica: &ReplicaIdentity,
     names: Vec<String>,
 ) -> Result<Vec<ReportedImage>, StorageError> {
     let mut found = Vec::new();
     for image in BTreeSet::from_iter(names) {
         let exists = match UsedAtReplica::parse(&image) {
-            Some(used) if !follower.scope.covers(used.repository().as_str()) => false,
+            Some(used) if !replica.scope.covers(used.repository().as_str()) => false,
             Some(UsedAtReplica::Tag(repository, tag)) => registry.tag(&repository, &tag)?.is_some(),
             Some(UsedAtReplica::Digest(repository, digest)) => registry.manifest(&repository, &digest)?.is_some(),
             None => false,
@@ -518,7 +515,7 @@ fn existing(
 }
 
 fn command(action: ReplicasAction) -> Command {
-    Command::ChangeFollowers(Box::new(action))
+    Command::ChangeReplicas(Box::new(action))
 }
 
 #[cfg(test)]
@@ -526,7 +523,7 @@ mod tests {
     use super::UnsureSteps;
 
     #[test]
-    fn a_follower_is_unsure_until_its_new_pulls_and_images_are_stored() {
+    fn a_replica_is_unsure_until_its_new_pulls_and_images_are_stored() {
         for was_unsure in [false, true] {
             for is_unsure in [false, true] {
                 let steps = UnsureSteps::of(was_unsure, is_unsure, true);

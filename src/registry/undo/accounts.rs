@@ -1,5 +1,5 @@
 //! How to take back a change of an account. A rollback is not enough: it keeps the current password or tokens, because those
-//! that have ended never return.
+//! that have been revoked never return.
 
 use flotilla_raft::secrets::AccountSecret;
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
@@ -80,7 +80,7 @@ fn expiry_option(robot: &Robot) -> &'static str {
     if robot.tokens.last().is_some_and(|token| token.expires.is_some()) { " --expires 90d" } else { "" }
 }
 
-/// The command that ends all secrets of an account.
+/// The command that revokes all secrets of an account.
 pub(super) fn renewal(name: &DocumentName, earlier: Option<&str>) -> String {
     match name.kind() {
         DocumentKind::Scanner => "flotilla scanner retire-key".to_owned(),

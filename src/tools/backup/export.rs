@@ -183,7 +183,7 @@ impl Export {
         Ok(Some(UnindexedExport { listing, lost_blobs, size_bytes, mark, is_stale }))
     }
 
-    /// Writes the documents of a revision, and notes the passwords and tokens that have ended, and the roles of the site.
+    /// Writes the documents of a revision, and notes the passwords and tokens that have been revoked, and the roles of the site.
     async fn put_all_documents(
         &self,
         archive: &Archive,

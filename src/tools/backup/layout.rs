@@ -73,7 +73,7 @@ pub(super) const ABSENT: &str = "flotilla.absent";
 /// in the documents, which earlier releases could not read otherwise.
 pub(super) const BLOCKED_TAGS: &str = "flotilla.blocked-tags";
 
-/// The annotation of an entry with documents: the revocations and the ended passwords and tokens of all accounts, in JSON. The
+/// The annotation of an entry with documents: the revocations and the revoked passwords and tokens of all accounts, in JSON. The
 /// document `revocations` has no room for all of them.
 pub(super) const ENDED: &str = "flotilla.ended";
 

@@ -1,4 +1,4 @@
-//! Revocations and ended passwords and tokens in an archive, so that a restored registry refuses them, too.
+//! Revocations and revoked passwords and tokens in an archive, so that a restored registry refuses them, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use reqwest::{Method, RequestBuilder};
 
 use super::layout::{Descriptor, ENDED};
 use crate::api::documents::DocumentVersions;
-use crate::api::ended::{EndedAccount, EndedAccounts};
+use crate::api::revocations::{EndedAccount, EndedAccounts};
 use crate::client::api::{self, Node};
 use crate::client::documents::texts_at;
 use crate::documents::Document;
@@ -20,7 +20,7 @@ use crate::terminal::output::complain;
 
 const PATH: &str = "/api/v1/revocations";
 
-/// What has ended for all accounts of a registry.
+/// What has been revoked for all accounts of a registry.
 ///
 /// # Errors
 /// The registry does not answer, or refuses the login.
@@ -37,7 +37,7 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<EndedAccount>> {
     }
 }
 
-/// What has ended according to an entry of an archive. `documents` are those of the entry.
+/// What has been revoked according to an entry of an archive. `documents` are those of the entry.
 pub(super) fn read(entry: &Descriptor, documents: &[Document]) -> anyhow::Result<Vec<EndedAccount>> {
     let Some(text) = entry.annotations.get(ENDED) else { return Ok(Vec::new()) };
     let mut accounts: Vec<EndedAccount> = serde_json::from_str(text).context("the archive is damaged")?;
@@ -45,19 +45,19 @@ pub(super) fn read(entry: &Descriptor, documents: &[Document]) -> anyhow::Result
     Ok(accounts)
 }
 
-/// The accounts of a registry that a backup does not replace, and whose secrets have all ended according to it, each with its
-/// revision. A new cluster often gets them from outdated files in Git, before the backup can tell it what has ended.
+/// The accounts of a registry that a backup does not replace, and whose secrets have all been revoked according to it, each with its
+/// revision. A new cluster often gets them from outdated files in Git, before the backup can tell it what has been revoked.
 ///
 /// # Errors
 /// The registry does not answer, or refuses the login.
 pub(super) async fn outdated_accounts(
     node: &Node,
-    ended: &[EndedAccount],
+    revoked: &[EndedAccount],
     documents: &[Document],
 ) -> anyhow::Result<Vec<(DocumentName, u64)>> {
     let mut found = Vec::new();
-    let ended = BTreeSet::from_iter(ended.iter().flat_map(|account| &account.fingerprints));
-    if ended.is_empty() {
+    let revoked = BTreeSet::from_iter(revoked.iter().flat_map(|account| &account.fingerprints));
+    if revoked.is_empty() {
         return Ok(found);
     }
     let restored = BTreeSet::from_iter(documents.iter().map(|document| &document.name));
@@ -67,15 +67,15 @@ pub(super) async fn outdated_accounts(
     versions.retain(|version| is_account(&version.document) && !restored.contains(&version.document));
     let names = versions.iter().map(|version| version.document.clone()).collect();
     for ((name, text), version) in texts_at(node, names, revision).await?.into_iter().zip(versions) {
-        let has_ended = |secret: &AccountSecret| {
-            let is_named = ended.contains(&secret.named.to_string());
+        let is_revoked = |secret: &AccountSecret| {
+            let is_named = revoked.contains(&secret.named.to_string());
             if !has_tokens(&name) {
                 return is_named;
             }
-            !valid.contains(&secret.plain) && (is_named || ended.contains(&secret.plain.to_string()))
+            !valid.contains(&secret.plain) && (is_named || revoked.contains(&secret.plain.to_string()))
         };
         let secrets = secrets_in(&name, &text).unwrap_or_default();
-        if !secrets.is_empty() && secrets.iter().all(has_ended) {
+        if !secrets.is_empty() && secrets.iter().all(is_revoked) {
             found.push((name, version.revision));
         }
     }
@@ -83,7 +83,7 @@ pub(super) async fn outdated_accounts(
 }
 
 /// Deletes an account that [`outdated_accounts`] has found. A failure is only a warning, because the restored documents may
-/// have ended the login of the import itself.
+/// have revoked the login of the import itself.
 pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revision: u64) {
     let reason = "the backup says that its password or tokens have been revoked";
     // An account that has changed since may have a new secret.
@@ -100,7 +100,7 @@ pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revisio
     }
 }
 
-/// Adds what has ended to a registry.
+/// Adds what has been revoked to a registry.
 ///
 /// # Errors
 /// The registry does not answer, or refuses the login.
@@ -113,17 +113,17 @@ pub(super) async fn restore(node: &Node, accounts: Vec<EndedAccount>) -> anyhow:
     Ok(())
 }
 
-/// A secret may have ended while the backup was written. The account in the backup has no other, so it must not count as ended,
+/// A secret may have been revoked while the backup was written. The account in the backup has no other, so it must not count as revoked,
 /// unless it had stopped working before.
 fn keep_valid_secrets(accounts: &mut [EndedAccount], documents: &[Document]) {
     let documents = BTreeMap::from_iter(documents.iter().map(|document| (document.name.as_str(), document)));
-    let disabled = BTreeSet::from_iter(accounts.iter().flat_map(|ended| ended.disabled.clone()));
-    for ended in accounts {
-        let Some(document) = documents.get(ended.account.as_str()) else { continue };
+    let disabled = BTreeSet::from_iter(accounts.iter().flat_map(|revoked| revoked.disabled.clone()));
+    for revoked in accounts {
+        let Some(document) = documents.get(revoked.account.as_str()) else { continue };
         let mut secrets = document.content.secrets().unwrap_or_default();
         secrets.retain(|secret| !disabled.contains(&secret.named.to_string()));
         let valid = secrets.iter().flat_map(|secret| [secret.plain.to_string(), secret.named.to_string()]);
         let valid = BTreeSet::from_iter(valid);
-        ended.fingerprints.retain(|fingerprint| !valid.contains(fingerprint));
+        revoked.fingerprints.retain(|fingerprint| !valid.contains(fingerprint));
     }
 }

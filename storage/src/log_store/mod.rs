@@ -138,7 +138,7 @@ impl LogStore {
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         let database = Database::open(&dir.join(FOLDER), Options { cache_bytes: CACHE_BYTES })?;
         let contents = rows::load(&database)?;
-        let sentinel = Sentinel::open(dir, contents.mark())?;
+        let sentinel = Sentinel::open(dir, contents.checkpoint())?;
         if let Some(torn) = contents.torn {
             rows::remove_torn(&database, torn)?;
         }

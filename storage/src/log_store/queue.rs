@@ -13,7 +13,7 @@ use super::LogMeta;
 use super::pending::{Operation, Pending, Queued, Work, too_large};
 use super::probe::DiskProbe;
 use super::rows::{self, LoadedEntries, LogBounds, LogContents, MAX_META_BYTES};
-use super::sentinel::{Mark, Sentinel};
+use super::sentinel::{Checkpoint, Sentinel};
 use crate::database::Database;
 use crate::error::StorageError;
 use crate::latency::Latency;
@@ -33,7 +33,7 @@ pub(super) struct Shared {
     pub(super) sync_count: AtomicU64,
     pub(super) sync_times: Latency,
     /// What was durable when the log was opened.
-    pub(super) initial_mark: Mark,
+    pub(super) initial_mark: Checkpoint,
     /// The floor of a purge that was unfinished when the log was opened.
     pub(super) initial_purge_floor: Option<u64>,
     /// The id of the writer thread.
@@ -59,7 +59,7 @@ impl Shared {
             size_bytes: AtomicU64::new(contents.size_bytes),
             sync_count: AtomicU64::new(0),
             sync_times: Latency::default(),
-            initial_mark: contents.mark(),
+            initial_mark: contents.checkpoint(),
             initial_purge_floor: contents.has_unfinished_purge.then_some(contents.floor),
             writer: OnceLock::new(),
             pulse: Pulse::default(),

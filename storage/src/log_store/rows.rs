@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::LogMeta;
-use super::sentinel::Mark;
+use super::sentinel::Checkpoint;
 use crate::database::{Database, MAX_VALUE_BYTES};
 use crate::error::StorageError;
 use crate::format::{self, HEADER_BYTES, kind};
@@ -152,9 +152,9 @@ pub(super) struct LogContents {
 }
 
 impl LogContents {
-    pub(super) fn mark(&self) -> Mark {
+    pub(super) fn checkpoint(&self) -> Checkpoint {
         let vote = self.meta.vote.as_ref();
-        Mark {
+        Checkpoint {
             next_index: self.bounds.map_or(0, LogBounds::end).max(self.floor),
             votes: vote.map_or(0, |row| row.counter),
             vote_crc: vote.map_or(0, |row| crc32c::crc32c(&row.value)),

@@ -30,7 +30,7 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Mark {
+pub(super) struct Checkpoint {
     /// The index after the last entry, or after the purged ones if that is higher.
     pub(super) next_index: u64,
     /// How many votes have been stored.
@@ -44,14 +44,14 @@ pub(super) struct Sentinel {
     slots: Mutex<Slots>,
     /// What the file should contain. This has its own lock, because `slots` is locked during a sync. If both are
     /// needed, `slots` is locked first.
-    target: Mutex<Mark>,
+    target: Mutex<Checkpoint>,
 }
 
 /// The content of one slot.
 struct SentinelSlot {
     /// Increases with each write, so the newer slot has the higher number.
     sequence: u64,
-    mark: Mark,
+    checkpoint: Checkpoint,
 }
 
 struct Slots {
@@ -59,35 +59,35 @@ struct Slots {
     /// The sequence number of the newer slot.
     sequence: u64,
     /// What the file contains.
-    written: Mark,
+    written: Checkpoint,
 }
 
 impl Sentinel {
     /// Compares the file with the contents of the log. Creates the file if it does not exist.
-    pub(super) fn open(dir: &Path, found: Mark) -> Result<Self, StorageError> {
+    pub(super) fn open(dir: &Path, found: Checkpoint) -> Result<Self, StorageError> {
         let path = dir.join(FILE);
         let newest = match durable_file::read(&path)? {
             Some(bytes) => {
                 let newest = newest_slot(&bytes)
                     .ok_or_else(|| StorageError::corrupt(format!("no slot of {} is readable", path.display())))?;
-                check_nothing_lost(newest.mark, found)?;
+                check_nothing_lost(newest.checkpoint, found)?;
                 newest
             }
             None => {
                 let mut bytes = encode_slot(FIRST_SEQUENCE, found);
                 bytes.resize(2 * SLOT_STRIDE, 0);
                 durable_file::write_atomically(&path, &bytes)?;
-                SentinelSlot { sequence: FIRST_SEQUENCE, mark: found }
+                SentinelSlot { sequence: FIRST_SEQUENCE, checkpoint: found }
             }
         };
         let file = OpenOptions::new().write(true).open(&path).map_err(|error| StorageError::io(&path, error))?;
-        let slots = Slots { file, sequence: newest.sequence, written: newest.mark };
+        let slots = Slots { file, sequence: newest.sequence, written: newest.checkpoint };
         Ok(Sentinel { path, slots: Mutex::new(slots), target: Mutex::new(found) })
     }
 
     /// Records what a flush has made durable. The file is updated in the background.
-    pub(super) fn advance(&self, mark: Mark) {
-        *self.target.lock() = mark;
+    pub(super) fn advance(&self, checkpoint: Checkpoint) {
+        *self.target.lock() = checkpoint;
     }
 
     /// Durably lowers the recorded position to `next_index`. Call this before entries are removed from the end, so that
@@ -115,23 +115,23 @@ impl Sentinel {
         if slots.written == target { Ok(()) } else { self.write(&mut slots, target) }
     }
 
-    fn write(&self, slots: &mut Slots, mark: Mark) -> Result<(), StorageError> {
+    fn write(&self, slots: &mut Slots, checkpoint: Checkpoint) -> Result<(), StorageError> {
         let sequence = slots.sequence + 1;
         let offset = (sequence % 2) * SLOT_STRIDE as u64;
-        let bytes = encode_slot(sequence, mark);
+        let bytes = encode_slot(sequence, checkpoint);
         slots
             .file
             .write_all_at(&bytes, offset)
             .and_then(|()| slots.file.sync_data())
             .map_err(|error| StorageError::io(&self.path, error))?;
         slots.sequence = sequence;
-        slots.written = mark;
+        slots.written = checkpoint;
         Ok(())
     }
 }
 
 /// Fails with `TailLost` if the log lacks an entry or a vote that the sentinel has recorded.
-fn check_nothing_lost(remembered: Mark, found: Mark) -> Result<(), StorageError> {
+fn check_nothing_lost(remembered: Checkpoint, found: Checkpoint) -> Result<(), StorageError> {
     let lost = |remembered: String, found: String| Err(StorageError::TailLost { remembered, found });
     if found.next_index < remembered.next_index {
         let last_found = match found.next_index {
@@ -149,12 +149,12 @@ fn check_nothing_lost(remembered: Mark, found: Mark) -> Result<(), StorageError>
     Ok(())
 }
 
-fn encode_slot(sequence: u64, mark: Mark) -> Vec<u8> {
+fn encode_slot(sequence: u64, checkpoint: Checkpoint) -> Vec<u8> {
     let mut payload = Vec::with_capacity(PAYLOAD_BYTES);
     payload.extend_from_slice(&sequence.to_le_bytes());
-    payload.extend_from_slice(&mark.next_index.to_le_bytes());
-    payload.extend_from_slice(&mark.votes.to_le_bytes());
-    payload.extend_from_slice(&mark.vote_crc.to_le_bytes());
+    payload.extend_from_slice(&checkpoint.next_index.to_le_bytes());
+    payload.extend_from_slice(&checkpoint.votes.to_le_bytes());
+    payload.extend_from_slice(&checkpoint.vote_crc.to_le_bytes());
     format::seal(kind::SENTINEL, VERSION, &payload)
 }
 
@@ -166,12 +166,12 @@ fn decode_slot(bytes: &[u8]) -> Option<SentinelSlot> {
     let (next_index, rest) = rest.split_first_chunk::<8>()?;
     let (votes, rest) = rest.split_first_chunk::<8>()?;
     let vote_crc = rest.first_chunk::<4>()?;
-    let mark = Mark {
+    let checkpoint = Checkpoint {
         next_index: u64::from_le_bytes(*next_index),
         votes: u64::from_le_bytes(*votes),
         vote_crc: u32::from_le_bytes(*vote_crc),
     };
-    Some(SentinelSlot { sequence: u64::from_le_bytes(*sequence), mark })
+    Some(SentinelSlot { sequence: u64::from_le_bytes(*sequence), checkpoint })
 }
 
 /// The readable slot of the file that was written last.

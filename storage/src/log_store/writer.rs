@@ -9,7 +9,7 @@ use super::pending::{Queued, Work};
 use super::probe::PROBED_EVERY;
 use super::queue::Shared;
 use super::rows::{self, MetaRow};
-use super::sentinel::{self, Mark};
+use super::sentinel::{self, Checkpoint};
 use crate::database::apply_whole;
 use crate::error::StorageError;
 use crate::planted::Bug;
@@ -27,7 +27,7 @@ pub(super) fn run(shared: &Shared) {
     // Set before the first `done` can be called.
     let _ = shared.writer.set(std::thread::current().id());
     let mut writer =
-        Writer { shared, mark: shared.initial_mark, purge_floor: shared.initial_purge_floor, rows: Vec::new() };
+        Writer { shared, checkpoint: shared.initial_mark, purge_floor: shared.initial_purge_floor, rows: Vec::new() };
     while let Some(taken) = shared.take(writer.purge_floor.is_some()) {
         shared.pulse.begin();
         if !writer.write_group(taken) {
@@ -40,7 +40,7 @@ pub(super) fn run(shared: &Shared) {
 struct Writer<'a> {
     shared: &'a Shared,
     /// The position that the log will have once everything written is flushed.
-    mark: Mark,
+    checkpoint: Checkpoint,
     /// The floor of an unfinished purge: the entries below this index are purged, but not all are removed yet.
     purge_floor: Option<u64>,
     /// The rows to write, in this order.
@@ -108,8 +108,8 @@ impl Writer<'_> {
         self.shared.sync_times.observe(began.elapsed());
         self.shared.probe.observe(began.elapsed());
         self.shared.sync_count.fetch_add(1, Ordering::Relaxed);
-        self.shared.sentinel.advance(self.mark);
-        self.shared.settle(last_sequence, self.mark.next_index);
+        self.shared.sentinel.advance(self.checkpoint);
+        self.shared.settle(last_sequence, self.checkpoint.next_index);
         Ok(())
     }
 
@@ -118,7 +118,7 @@ impl Writer<'_> {
             Work::Append(entries) => {
                 for (index, payload) in entries {
                     self.rows.extend(rows::entry_rows(index, &payload));
-                    self.mark.next_index = index.saturating_add(1);
+                    self.checkpoint.next_index = index.saturating_add(1);
                     self.shared.size_bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
                 }
             }
@@ -130,7 +130,7 @@ impl Writer<'_> {
             }
             Work::Purge { row, floor } => {
                 self.put_meta(LogMeta::Purged, &row);
-                self.mark.next_index = self.mark.next_index.max(floor);
+                self.checkpoint.next_index = self.checkpoint.next_index.max(floor);
                 // The entries are removed only after the row is written. Otherwise a restart in between would find a
                 // log that begins too late, with no purge to explain it.
                 self.purge_floor = Some(floor);
@@ -141,8 +141,8 @@ impl Writer<'_> {
 
     fn put_meta(&mut self, key: LogMeta, row: &MetaRow) {
         if key == LogMeta::Vote {
-            self.mark.votes = row.counter;
-            self.mark.vote_crc = crc32c::crc32c(&row.value);
+            self.checkpoint.votes = row.counter;
+            self.checkpoint.vote_crc = crc32c::crc32c(&row.value);
         }
         self.rows.push(rows::meta_row(key, row));
     }
@@ -162,8 +162,8 @@ impl Writer<'_> {
 
     /// Removes entries from the end backwards, so that a power cut never leaves a gap.
     fn truncate(&mut self, index: u64, floor: u64) -> Result<(), StorageError> {
-        self.mark.next_index = self.mark.next_index.min(index.max(floor));
-        self.shared.sentinel.lower(self.mark.next_index)?;
+        self.checkpoint.next_index = self.checkpoint.next_index.min(index.max(floor));
+        self.shared.sentinel.lower(self.checkpoint.next_index)?;
         let start = rows::entry_key(index, 0);
         while self.truncate_batch(&start)? {}
         Ok(())

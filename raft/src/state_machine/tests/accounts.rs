@@ -1,4 +1,4 @@
-//! Passwords and tokens that have ended.
+//! Passwords and tokens that have been revoked.
 
 use flotilla_storage::{Algorithm, Digest};
 
@@ -35,7 +35,7 @@ pub(super) fn accounts(words: &str) -> AccountsChange {
 fn adopted() -> Memory {
     let mut memory = Memory::default();
     memory.one(command("level 8"));
-    memory.one(Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(Vec::new()) });
+    memory.one(Command::AdoptAccounts { revocations: RevocationRecords::new(), held: Some(Vec::new()) });
     memory
 }
 
@@ -83,8 +83,8 @@ fn a_valid_token_moves_to_a_robot_that_declared_it_at_an_earlier_level() {
     let mut memory = adopted();
     play(&mut memory, SecretTerms::default(), &["robot/a=x"]);
     let fingerprints = vec![secret("robot/b", 'x').named, secret("robot/b", 'y').named];
-    let ended = [(UNKNOWN_ACCOUNT.to_owned(), RevocationRecord { revoked_ms: 0, fingerprints })];
-    assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
+    let revocations = [(UNKNOWN_ACCOUNT.to_owned(), RevocationRecord { revoked_ms: 0, fingerprints })];
+    assert!(is_applied(&mut memory, AccountsChange { revocations: revocations.into(), ..AccountsChange::default() }));
     play(&mut memory, SecretTerms::default(), &["!robot/b=y", "!robot/b=x", "robot/a= robot/b=x"]);
 }
 
@@ -98,8 +98,9 @@ fn users_share_a_hash_and_lose_it_one_by_one() {
 fn a_backup_brings_what_its_accounts_shared_but_nothing_that_has_ended() {
     let mut memory = adopted();
     let lost = secret("user/a", 'p');
-    let ended = [("user/a".to_owned(), RevocationRecord { revoked_ms: 0, fingerprints: vec![lost.plain, lost.named] })];
-    assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
+    let revocations =
+        [("user/a".to_owned(), RevocationRecord { revoked_ms: 0, fingerprints: vec![lost.plain, lost.named] })];
+    assert!(is_applied(&mut memory, AccountsChange { revocations: revocations.into(), ..AccountsChange::default() }));
     let terms = SecretTerms { origin: AccountOrigin::Restored, revives: false };
     play(&mut memory, terms, &["robot/a=x robot/b=x user/b=p", "!user/a=p", "!robot/c=x"]);
 }
@@ -130,7 +131,8 @@ fn accounts_of_earlier_levels_are_adopted_once_and_before_any_change() {
         memory.one(command(line)).result.expect(line);
     }
     play(&mut memory, SecretTerms::default(), &["!robot/a=y"]);
-    let adopt = Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(accounts("robot/a=x").held) };
+    let adopt =
+        Command::AdoptAccounts { revocations: RevocationRecords::new(), held: Some(accounts("robot/a=x").held) };
     memory.one(adopt.clone());
     play(&mut memory, SecretTerms::default(), &["robot/a=y"]);
     memory.one(adopt);
@@ -162,9 +164,9 @@ fn an_account_only_displaces_its_own_fingerprints() {
     play(&mut memory, SecretTerms::default(), &["robot/a=x robot/b=y robot/c=v", "robot/a= robot/b="]);
     let many = Vec::from_iter((0..REVOKED_MAX).map(|number| fingerprint(&format!("many {number}"))));
     let valid = secret("robot/c", 'v').named;
-    let ended = [("robot/b", many), (UNKNOWN_ACCOUNT, vec![valid])]
+    let revocations = [("robot/b", many), (UNKNOWN_ACCOUNT, vec![valid])]
         .map(|(account, fingerprints)| (account.to_owned(), RevocationRecord { revoked_ms: 0, fingerprints }));
-    assert!(is_applied(&mut memory, AccountsChange { ended: ended.into(), ..AccountsChange::default() }));
+    assert!(is_applied(&mut memory, AccountsChange { revocations: revocations.into(), ..AccountsChange::default() }));
     let kept = memory.rows.keys().filter(|key| key.starts_with(b"msecret-ended/") && key.ends_with(b"robot/b"));
     assert_eq!(kept.count(), REVOKED_MAX);
     assert_eq!(record(&memory, UNKNOWN_ACCOUNT), RevocationRecord::default());

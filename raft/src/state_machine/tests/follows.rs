@@ -127,9 +127,9 @@ fn a_site_with_images_takes_pushes_until_a_comparison_is_accepted() {
     assert!(site.takes_pushes("app"));
     assert!(site.act(deletion(0, "v1")).is_err());
 
-    let source = uuid::Uuid::from_u128(9);
+    let primary = uuid::Uuid::from_u128(9);
     site.act(FollowAction::Begin {
-        source,
+        primary,
         lead: lead(1),
         caches: FollowScope::default(),
         known: None,
@@ -176,7 +176,7 @@ fn a_hand_over_with_an_old_number_is_ignored() {
 #[test]
 fn a_backup_brings_its_role_unless_the_site_knows_a_later_one() {
     let saved = |number, role| {
-        let saved = SavedRole { scope: scope("**"), role, lead: lead(number), source: None, clusters: Vec::new() };
+        let saved = SavedRole { scope: scope("**"), role, lead: lead(number), primary: None, clusters: Vec::new() };
         FollowAction::Restore(saved)
     };
     let mut site = Site::new(FirstRole::Following);

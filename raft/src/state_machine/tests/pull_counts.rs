@@ -40,7 +40,7 @@ fn request(memory: &mut Memory, name: &str, heads: u32, gets: u32) {
 
 fn report(memory: &mut Memory, cluster: u128, time_ms: u64, pulls: u32) {
     let totals = vec![DailyPulls { repository: app(), digest: digest("one"), time_ms, pulls }];
-    let report = PullReport::Follower { cluster: Uuid::from_u128(cluster), totals };
+    let report = PullReport::Replica { cluster: Uuid::from_u128(cluster), totals };
     memory.one(Command::CountPulls(report)).result.expect("never refused");
 }
 
@@ -198,7 +198,7 @@ fn a_follower_is_unsure_until_it_says_otherwise_or_is_forgotten() {
         (unsure(true), true),
         (ReplicasAction::Forget("b".into()), false),
     ] {
-        memory.one(Command::ChangeFollowers(Box::new(action))).result.expect("never refused");
+        memory.one(Command::ChangeReplicas(Box::new(action))).result.expect("never refused");
         assert_eq!(memory.rows.contains_key(&keys::replica_unsure("b")), expected);
     }
 }

@@ -8,7 +8,7 @@ use flate2::bufread::MultiGzDecoder;
 use flotilla_storage::Digest;
 
 /// The files by which distributions name themselves or list their packages.
-const MARKS: [&str; 4] = ["etc/os-release", "usr/lib/os-release", "var/lib/pacman/local", "nix/store"];
+const DISTRIBUTION_FILES: [&str; 4] = ["etc/os-release", "usr/lib/os-release", "var/lib/pacman/local", "nix/store"];
 
 /// How much of a layer is unpacked, in bytes.
 const UNPACKED_MAX: u64 = 32 << 30;
@@ -27,7 +27,7 @@ impl LayerFile {
     pub(super) fn has_distribution(&self) -> io::Result<bool> {
         for entry in tar::Archive::new(self.unpacked()?).entries()?.raw(true) {
             let name = String::from_utf8_lossy(&entry?.path_bytes()).into_owned();
-            if MARKS.iter().any(|mark| Path::new(name.trim_start_matches(['.', '/'])).starts_with(mark)) {
+            if DISTRIBUTION_FILES.iter().any(|mark| Path::new(name.trim_start_matches(['.', '/'])).starts_with(mark)) {
                 return Ok(true);
             }
         }

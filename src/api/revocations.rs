@@ -1,4 +1,4 @@
-//! The revocations and the ended passwords and tokens of all accounts, for backups.
+//! The revocations and the revoked passwords and tokens of all accounts, for backups.
 
 use std::collections::BTreeSet;
 
@@ -109,10 +109,10 @@ pub(super) async fn add_revocations(
         .map_err(|error| refused(format_args!("expected {{\"accounts\": […]}}: {error}")))?;
     let mut records = RevocationRecords::new();
     let mut disabled = Vec::new();
-    for (number, ended) in accounts.iter().enumerate() {
-        let record = ended.record().map_err(|reason| refused(format_args!("accounts[{number}].{reason}")))?;
-        disabled.extend(record.fingerprints.iter().filter(|it| ended.disabled.contains(&it.to_string())));
-        if records.insert(ended.account.to_lowercase(), record).is_some() {
+    for (number, revoked) in accounts.iter().enumerate() {
+        let record = revoked.record().map_err(|reason| refused(format_args!("accounts[{number}].{reason}")))?;
+        disabled.extend(record.fingerprints.iter().filter(|it| revoked.disabled.contains(&it.to_string())));
+        if records.insert(revoked.account.to_lowercase(), record).is_some() {
             return Err(refused(format_args!("accounts[{number}].account: it is listed twice")));
         }
     }
