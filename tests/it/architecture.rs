@@ -253,11 +253,12 @@ fn handlers_and_pages_cannot_read_the_whole_state() -> Result<()> {
         "api/documents/copies",
         "api/documents/declared",
         "api/documents/editing",
+        "api/documents/listing",
         "api/documents/owners",
         "api/documents/sync",
-        "api/ended",
         "api/metrics",
         "api/restore",
+        "api/revocations",
         "registry/oci/shared_rows",
     ];
     let modules = modules("src")?;
