@@ -45,7 +45,7 @@ impl PullReport {
     pub(crate) fn entries(&self) -> usize {
         match self {
             Self::Node { manifests, .. } => manifests.len(),
-            Self::Follower { totals, .. } => totals.len(),
+            Self::Replica { totals, .. } => totals.len(),
         }
     }
 }

@@ -343,7 +343,7 @@ fn rows_for_undoing_and_for_reports_keep_their_form() {
 #[test]
 fn commands_and_rows_for_following_keep_their_form() {
     let name = "follow/a".parse::<crate::DocumentName>().expect("a name");
-    let source = Uuid::from_u128(9);
+    let primary = Uuid::from_u128(9);
     let scope = FollowScope(vec!["prod/**".into()]);
     let position = Some(PrimaryPosition { revision: 8, changed_ms: 5 });
     let put = commands()
@@ -363,11 +363,11 @@ fn commands_and_rows_for_following_keep_their_form() {
     };
     let actions = [
         FollowAction::Declare { document: 3, scope: scope.clone(), leads: false },
-        FollowAction::Bind(source),
+        FollowAction::Bind(primary),
         FollowAction::Stop("restored".into()),
         FollowAction::Lead,
-        FollowAction::HandOver(source),
-        FollowAction::Resume { source, position },
+        FollowAction::HandOver(primary),
+        FollowAction::Resume { primary, position },
         FollowAction::Advance {
             base: 2,
             changes: changes.map(|change| (put.repository.clone(), change)).into(),
@@ -393,7 +393,7 @@ fn commands_and_rows_for_following_keep_their_form() {
                 role,
                 since: 4,
                 since_ms: 5,
-                source: Some(source),
+                primary: Some(primary),
                 position,
                 is_exact: true,
                 may_delete: false,
@@ -421,7 +421,7 @@ fn follower() -> ReplicaIdentity {
 
 pub(crate) fn replica_commands() -> Vec<Command> {
     let ReportChange { added, removed, .. } = report_change();
-    let report = ReplicasAction::Report { key: "b".into(), follower: follower(), base: 2, added, removed };
+    let report = ReplicasAction::Report { key: "b".into(), replica: follower(), base: 2, added, removed };
     let actions = [report, ReplicasAction::Forget("b".into()), ReplicasAction::Ask];
     actions.map(|action| Command::ChangeReplicas(Box::new(action))).into()
 }
@@ -429,7 +429,7 @@ pub(crate) fn replica_commands() -> Vec<Command> {
 #[test]
 fn commands_for_two_sites_keep_their_form() {
     let name: crate::DocumentName = "follow/a".parse().expect("a name");
-    let source = Uuid::from_u128(9);
+    let primary = Uuid::from_u128(9);
     let scope = FollowScope(vec!["prod/**".into()]);
     let position = PrimaryPosition { revision: 8, changed_ms: 5 };
     let known = Some(HistoryMark { position, era: 7 });
@@ -448,7 +448,7 @@ fn commands_for_two_sites_keep_their_form() {
     let clusters = vec!["eu".to_owned()];
     let role = FollowRole::Leading;
     let saved =
-        SavedRole { scope: scope.clone(), role, lead: lead(), source: Some(source), clusters: clusters.clone() };
+        SavedRole { scope: scope.clone(), role, lead: lead(), primary: Some(primary), clusters: clusters.clone() };
     let mut actions = vec![
         FollowAction::Restore(saved),
         FollowAction::Learn { lead: lead(), clusters, caches: scope.clone(), is_other_older: true },
@@ -472,7 +472,7 @@ fn commands_for_two_sites_keep_their_form() {
         actions.push(FollowAction::Define { document: 3, scope: scope.clone(), caches, copies_accounts: true, first });
     }
     for start in [FollowStart::At(position), FollowStart::Comparing, FollowStart::Discarding] {
-        actions.push(FollowAction::Begin { source, lead: lead(), caches: scope.clone(), known, start });
+        actions.push(FollowAction::Begin { primary, lead: lead(), caches: scope.clone(), known, start });
     }
     let command = |action| Command::Follow(Box::new(FollowCommand { name: name.clone(), since: 4, action }));
     golden("commands-sites", Kind::Entry, &Vec::from_iter(actions.into_iter().map(command)));
@@ -703,7 +703,7 @@ fn rows_for_two_sites_keep_their_form() {
     });
     golden("row-follows-standing", Kind::Row, &FollowRecords(records.into()));
     golden("row-eras", Kind::Row, &vec![Era { began: 4, id: 7, previous_ms: 5 }]);
-    golden("row-follower", Kind::Row, &ReplicaRecord { follower: follower(), revision: 4, time_ms: 5 });
+    golden("row-follower", Kind::Row, &ReplicaRecord { replica: follower(), revision: 4, time_ms: 5 });
 
     let notes = copy_origin().notes;
     let change = Change {
@@ -758,7 +758,7 @@ pub(crate) fn account_commands() -> Vec<Command> {
         blocks: vec![("block/a".parse().expect("a name"), vec![digest("m")])],
         retention_revision: Some(4),
     };
-    let mut commands = vec![Command::AdoptAccounts { ended: ended.clone(), held: Some(held.clone()) }];
+    let mut commands = vec![Command::AdoptAccounts { revocations: ended.clone(), held: Some(held.clone()) }];
     for origin in [AccountOrigin::Applied, AccountOrigin::Restored, AccountOrigin::Copied] {
         commands.push(Command::ChangeAccounts(Box::new(AccountsChange {
             documents: documents.clone(),
@@ -766,7 +766,7 @@ pub(crate) fn account_commands() -> Vec<Command> {
             terms: SecretTerms { origin, revives: true },
             revoked: vec!["issuer/corp".into()],
             now_ms: 6,
-            ended: ended.clone(),
+            revocations: ended.clone(),
             disabled: vec![Fingerprint([4; 8])],
         })));
     }

@@ -111,7 +111,7 @@ pub(crate) enum LoginError {
     #[error("this personal token was revoked; {NEW_TOKEN}")]
     Revoked,
     #[error("this personal token has been revoked, because its user's password or issuer has changed; {NEW_TOKEN}")]
-    Revoked,
+    AccountChanged,
     /// The reason is for the person who tried.
     #[error("the login has failed: {0}")]
     SignOn(String),

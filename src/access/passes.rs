@@ -56,7 +56,7 @@ impl Access {
             groups,
             lacks_groups,
             source: token::source_tag(credential, &self.0.secret.get()),
-            revoked_ms: accounts.revoked_ms(&who).ok_or(LoginError::Revoked)?,
+            revoked_ms: accounts.revoked_ms(&who).ok_or(LoginError::AccountChanged)?,
             issued_ms: self.0.consensus.registry().logouts(&who)?.first_unused_ms(now_ms),
             expires_ms: client.expires_ms.unwrap_or(u64::MAX).min(now_ms + SESSION_LIFETIME.as_millis() as u64),
             who,
@@ -112,7 +112,7 @@ impl Access {
             return Err(LoginError::NoSession);
         };
         let issued_ms = self.0.consensus.now_ms();
-        let lifetime = accounts.token_lifetime(&session.who).ok_or(LoginError::Revoked)?;
+        let lifetime = accounts.token_lifetime(&session.who).ok_or(LoginError::AccountChanged)?;
         // The groups are as old as the session.
         let last_ms = session.issued_ms + TOKEN_LIFETIME_MAX.as_millis() as u64;
         let expires_ms = last_ms.min(issued_ms + lifetime.as_millis() as u64);
@@ -125,7 +125,7 @@ impl Access {
     pub(super) fn log_in_person(&self, token: &str, accounts: Arc<Accounts>) -> Result<Arc<Client>, LoginError> {
         let mut pass = self.read_personal_token(token, &accounts).ok_or(LoginError::InvalidPersonalToken)?;
         // An administrator who shortens the lifetime means the tokens in use, too.
-        let lifetime = accounts.token_lifetime(&pass.who).ok_or(LoginError::Revoked)?;
+        let lifetime = accounts.token_lifetime(&pass.who).ok_or(LoginError::AccountChanged)?;
         pass.expires_ms = pass.expires_ms.min(pass.issued_ms.saturating_add(lifetime.as_millis() as u64));
         self.admit(pass, Login::PersonalToken, accounts).map(Arc::new)
     }
@@ -156,16 +156,16 @@ impl Access {
             (Some(account), _) => account.identity.clone(),
             (None, Some(issuer)) if issuer.login.is_some() => {
                 let (listed, claimed) = accounts.claimed_groups.read(issuer, &pass.groups);
-                let mut groups = groups_with(issuer, listed).ok_or(LoginError::Revoked)?;
+                let mut groups = groups_with(issuer, listed).ok_or(LoginError::AccountChanged)?;
                 groups.extend(claimed);
                 Arc::new(Identity::new(who, groups))
             }
-            _ => return Err(LoginError::Revoked),
+            _ => return Err(LoginError::AccountChanged),
         };
         let secret = self.0.secret.get();
         let mut credentials = accounts.credentials(who, &identity.groups).into_iter();
         let found = credentials.find(|(credential, _)| token::is_source(&pass.source, credential, &secret));
-        let (credential, _) = found.ok_or(LoginError::Revoked)?;
+        let (credential, _) = found.ok_or(LoginError::AccountChanged)?;
         Ok(Client {
             expires_ms: Some(pass.expires_ms),
             credential: Some(credential),

@@ -248,7 +248,7 @@ impl BlockCommand {
 
 /// Adds a block. The node keeps what an active one with the same name stops.
 pub(super) async fn add(node: &Node, block: &Block) -> anyhow::Result<DocumentChanges> {
-    let fill = |request: RequestBuilder| request.timeout(api::RETRY_TIMEOUT).body(block.text());
+    let fill = |request: RequestBuilder| request.body(block.text());
     // The same text changes nothing, so it may be sent again while a leader is elected.
     let response = api::with_retries(async || {
         let response = node.open(Method::PUT, "/api/v1/documents?widen=true", fill).await;

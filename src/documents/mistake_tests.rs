@@ -145,8 +145,9 @@ fn text_that_looks_like_a_number_stays_as_it_was_written() {
     for tag in ["12e4567", "1234567", "0123456", "0x1f", "1.10", "1e3", "1_000", "123456789012345678901234567890", "no"]
     {
         let text = format!("kind: settings\nimmutable_tags: [{{name: {tag}, repositories: {tag}, tags: {tag}}}]");
-        let rule =
-            &super::batch(parse_all(&text).expect(tag), Vec::new(), None, None).rules.expect("rules").immutable_tags[0];
+        let content = parse_all(&text).expect(tag).remove(0).content;
+        let super::content::DocumentContent::Settings(rules) = content else { panic!("{content:?}") };
+        let rule = &rules.immutable_tags[0];
         assert_eq!([&rule.name, &rule.repositories, &rule.tags], [tag; 3]);
     }
     parse_all("kind: retention\nquotas: [{repositories: a, limit: 12e4567}]").expect_err("not a size");

@@ -336,7 +336,7 @@ impl From<LoginError> for HttpError {
             | LoginError::InvalidPersonalToken
             | LoginError::PersonalTokenExpired(_)
             | LoginError::Revoked
-            | LoginError::Revoked
+            | LoginError::AccountChanged
             | LoginError::RestoreEnded
             | LoginError::InvalidToken
             | LoginError::Malformed => Self::unauthorized(message),

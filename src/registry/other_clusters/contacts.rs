@@ -147,7 +147,7 @@ impl Contacts {
     }
 
     /// The last answer of the site that a `follow` document names.
-    pub(crate) fn source(&self, document: &DocumentName) -> Option<Aged<PrimaryContact>> {
+    pub(crate) fn primary(&self, document: &DocumentName) -> Option<Aged<PrimaryContact>> {
         self.sources.lock().get(document)
     }
 

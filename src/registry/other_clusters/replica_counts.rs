@@ -27,12 +27,12 @@ pub(crate) struct ReplicaCount {
 }
 
 impl ReplicaCount {
-    /// The counts that this site reports to `source`: those that may have changed since `since_ms`, and the newest if
+    /// The counts that this site reports to `primary`: those that may have changed since `since_ms`, and the newest if
     /// there are too many. Does blocking I/O.
     pub(crate) fn since(
         registry: &Registry,
         scope: &FollowScope,
-        source: Uuid,
+        primary: Uuid,
         since_ms: u64,
     ) -> Result<Vec<Self>, StorageError> {
         let mut found = Vec::new();
@@ -40,7 +40,7 @@ impl ReplicaCount {
             if !scope.covers(repository.as_str()) {
                 return;
             }
-            for (time_ms, pulls) in counts.totals_for(source, since_ms) {
+            for (time_ms, pulls) in counts.totals_for(primary, since_ms) {
                 found.push(Self { repository: repository.clone(), digest, time_ms, pulls });
             }
             if found.len() >= 2 * COUNTS_MAX {

@@ -276,7 +276,7 @@ impl Replicas {
             let ReplicaIdentity { cluster, scope, .. } = &it.replica;
             let is_source = records
                 .iter()
-                .any(|record| record.role.copies() && record.source == Some(*cluster) && record.scope.overlaps(scope));
+                .any(|record| record.role.copies() && record.primary == Some(*cluster) && record.scope.overlaps(scope));
             let is_replaced = it.active().is_none()
                 && active.iter().any(|other| other.cluster == *cluster && other.scope.overlaps(scope));
             !is_source && !is_replaced && Some(*cluster) != own

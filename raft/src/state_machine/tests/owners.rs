@@ -15,7 +15,7 @@ use crate::state_machine::{DELEGABLE_MAX, DOCUMENTS_MAX, OWNED_MAX, Reader as _,
 fn upgraded() -> Memory {
     let mut memory = Memory::default();
     memory.one(command("level 9"));
-    memory.one(Command::AdoptAccounts { ended: RevocationRecords::new(), held: Some(Vec::new()) });
+    memory.one(Command::AdoptAccounts { revocations: RevocationRecords::new(), held: Some(Vec::new()) });
     memory
 }
 

@@ -20,7 +20,6 @@ use super::source::{ImportSource, RestoredExport, Unavailable, name_of};
 use super::window::PUSHES;
 use crate::cache::client::RemoteReferrer;
 use crate::client::api::{self, Failure, GaveUp};
-use crate::process::progress::ProgressBar;
 use crate::registry::image::{Descent, Manifest, is_index};
 use crate::registry::oci::manifest_document::ManifestDocument;
 use crate::registry::oci::restore::Restore;

@@ -262,7 +262,7 @@ impl Import {
         let former_tags = tags.filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
         let imported = ImportedBlock { text: document.text.clone(), former_tags };
         let path = source.terms(documents.block_ms(&block.name)).added_to("/api/v1/blocks/import");
-        let fill = |request: RequestBuilder| request.json(&imported).timeout(api::RETRY_TIMEOUT);
+        let fill = |request: RequestBuilder| request.json(&imported);
         let response = self.node.open(Method::POST, &path, fill).await?;
         ensure!(
             response.status() != StatusCode::NOT_FOUND,
