@@ -318,6 +318,8 @@ fn handlers_and_pages_only_get_content_from_the_view() -> Result<()> {
         "registry/oci/nesting",
         // It only reads which platforms a deleted index had.
         "registry/oci/platforms",
+        // It only reads annotations, which the list also has for a blocked referrer.
+        "registry/oci/referrers",
         "registry/oci/shared_rows",
     ];
     let mut found = Vec::new();
@@ -335,11 +337,17 @@ fn handlers_and_pages_only_get_content_from_the_view() -> Result<()> {
 #[test]
 fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() -> Result<()> {
     let fields = ["manifests", "layers", "subject", "mediaType", "artifactType", "platform", "schemaVersion"];
-    let reads_fields = |code: &str| fields.iter().any(|field| code.contains(&format!("[\"{field}\"]")));
+    let reads_fields = |code: &str| {
+        let code: String = code.split_whitespace().collect();
+        fields
+            .iter()
+            .any(|field| code.contains(&format!("[\"{field}\"]")) || code.contains(&format!(".fields([\"{field}\"")))
+    };
     let modules = modules("src")?;
     let readers = modules.iter().filter(|(_, code)| reads_fields(code) || code.contains(".indexes_with("));
     let found: Vec<_> = readers.map(|(module, _)| module.join("/")).collect();
-    ensure!(found == ["registry/image/graph", "registry/image/manifest"], "use src/registry/image instead: {found:?}");
+    let accepted = ["registry/image/graph", "registry/image/manifest", "registry/oci/manifest_document"];
+    ensure!(found == accepted, "use src/registry/image instead: {found:?}");
     Ok(())
 }
 

@@ -101,7 +101,7 @@ impl Repository {
     /// since the Unix epoch; `None` if it was never followed.
     pub(crate) fn copied_until_ms(&self, cluster: Option<Uuid>) -> Read<Option<u64>> {
         let mut follows = self.registry.follows()?;
-        follows.retain(|follow| follow.is_exact && follow.source == cluster && follow.covers(self.name()));
+        follows.retain(|follow| follow.is_exact && follow.primary == cluster && follow.covers(self.name()));
         Ok(follows.iter().filter_map(|follow| Some(follow.position?.changed_ms)).max())
     }
 
