@@ -2,6 +2,7 @@
 
 mod blob_schedule;
 mod blobs;
+mod byte_progress;
 mod copying;
 mod dates;
 mod deleted;
@@ -62,7 +63,7 @@ impl Import {
         let missing = Missing::default();
         let done = self.import_all(&missing).await;
         missing.print();
-        let (manifests, Changed { count, conflicts }) = done?;
+        let (manifests, Changed { count, conflicts, replaced }) = done?;
         conflicts.iter().for_each(complain);
         if !conflicts.is_empty() {
             let were_not = match conflicts.len() {
@@ -78,6 +79,7 @@ impl Import {
                 "manifests": manifests,
                 "changed_tags": count,
                 "conflicts": conflicts,
+                "replaced_documents": replaced,
                 "complete": missing.is_empty(),
                 "dry_run": self.dry_run,
             }))?;
@@ -136,24 +138,25 @@ impl Import {
             run = self.begin_if_new(&mut plan, last.as_ref()).await?;
         }
         let is_reviewed = self.skip_deleted || (may_replace && run.is_none());
+        let mut replaced = Vec::new();
         if is_reviewed {
-            self.review(&mut plan, &registry, is_own_history).await?;
+            replaced = self.review(&mut plan, &registry, is_own_history).await?;
         }
         if run.is_none() {
             run = self.begin_restore(&mut plan, last.as_ref()).await?;
         }
         let changed = if let Some(run) = run {
             if !is_reviewed && last.as_ref().is_none_or(|last| last.backup.is_none()) {
-                self.name_replaced(&plan).await?;
+                replaced = self.name_replaced(&plan).await?;
             }
             self.restore(plan, &registry, run).await?
         } else {
             if !is_reviewed {
-                self.review(&mut plan, &registry, is_own_history).await?;
+                replaced = self.review(&mut plan, &registry, is_own_history).await?;
             }
             self.add(plan, &registry).await?
         };
-        Ok((registry.imported.into_inner().len(), changed))
+        Ok((registry.imported.into_inner().len(), Changed { replaced, ..changed }))
     }
 
     /// Asks what the registry has and where its history comes from, and completes the plan.

@@ -272,7 +272,7 @@ fn the_source_lists_its_follower_and_neither_writes_while_nothing_changes() -> R
     on_sites(async |source, follower| {
         pair(source, follower, "").await?;
         let said = succeeds(source, &["follow", "status"]).await?;
-        ensure!(said.contains("follower"), "{said}");
+        ensure!(said.contains("replica"), "{said}");
         let last_contact = async || Ok::<_, anyhow::Error>(followers(source).await?[0]["last_contact"].clone());
         let applied =
             async |site: &Cluster| Ok::<_, anyhow::Error>(site.status(site.node(0)).await?.nodes[0].applied_index);

@@ -143,7 +143,12 @@ impl Import {
         let bytes = bytes.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
         let (sent, mut progress) = watch::channel(());
         let sender = sent.clone();
-        let bytes = bytes.inspect_ok(move |_| sender.send_replace(()));
+        let counted = source.blobs.bytes.clone();
+        let blob = *digest;
+        let bytes = bytes.inspect_ok(move |piece| {
+            counted.add(&blob, piece.len() as u64);
+            sender.send_replace(());
+        });
         let separator = if location.contains('?') { '&' } else { '?' };
         let upload = source.path(format!("{location}{separator}digest={digest}"), source.terms(None));
         let put = self.request(Method::PUT, &upload, |request| {

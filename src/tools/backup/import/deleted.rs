@@ -24,13 +24,13 @@ const NAMED_MAX: usize = 20;
 
 impl Import {
     /// Takes deleted things out of the plan, or names them and asks. If the export `is_own_history`, the registry has had
-    /// everything in it.
+    /// everything in it. Returns the documents that the import replaces.
     pub(super) async fn review(
         &self,
         plan: &mut ImportPlan,
         registry: &Present,
         is_own_history: bool,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Vec<String>> {
         let images = self.deleted_images(plan, registry, is_own_history).await?;
         let (documents, replaced) = self.compare_documents(plan).await?;
         let mut deleted = Vec::from_iter(documents.iter().map(ToString::to_string));
@@ -44,18 +44,18 @@ impl Import {
             plan.documents.remove(&documents);
         }
         warn("this brings back what was deleted here, unless you use --skip-deleted", &deleted);
-        warn("this replaces these documents, whichever repositories are imported", &replaced);
+        warn_of_all("this replaces these documents, whichever repositories are imported", &replaced);
         if !self.dry_run && !self.is_confirmed && deleted.len() + replaced.len() > 0 {
             confirm::require("Import anyway?", "Nothing was imported").await?;
         }
-        Ok(())
+        Ok(replaced)
     }
 
     /// Names the documents that a restore replaces, unless Git declares them. Nobody is asked: that is what a restore is for.
-    pub(super) async fn name_replaced(&self, plan: &ImportPlan) -> anyhow::Result<()> {
+    pub(super) async fn name_replaced(&self, plan: &ImportPlan) -> anyhow::Result<Vec<String>> {
         let (_, replaced) = self.compare_documents(plan).await?;
-        warn("the restore replaces these documents, unless Git declares them", &replaced);
-        Ok(())
+        warn_of_all("the restore replaces these documents, unless Git declares them", &replaced);
+        Ok(replaced)
     }
 
     /// The positions of the deleted tags and manifests in the plan.
@@ -185,6 +185,11 @@ fn names<'a>(images: impl Iterator<Item = &'a WantedImage>) -> Vec<String> {
     }
     names.extend(manifests.difference(&tagged).map(|key| name_of(key, &[])));
     names
+}
+
+/// Prints warnings with all of some names.
+fn warn_of_all(what: &str, names: &[String]) {
+    names.chunks(NAMED_MAX).for_each(|some| warn(what, some));
 }
 
 /// Prints a warning with the first of some names, if there are any.

@@ -68,7 +68,10 @@ impl Import {
         });
 
         let begun = Rc::new(Mutex::new(HashSet::new()));
+        let mut waiting = images.len();
         let copies = stream::iter(images).map(move |(position, (to, image))| {
+            waiting -= 1;
+            source.blobs.bytes.show(waiting == 0);
             let begun = begun.clone();
             async move {
                 let copied = self.copy_once(source, registry, &to, image, &begun).await;

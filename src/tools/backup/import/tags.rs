@@ -39,6 +39,8 @@ const TOGETHER: usize = 500;
 pub(super) struct Changed {
     pub(super) count: usize,
     pub(super) conflicts: Vec<String>,
+    /// The documents that the whole import replaces.
+    pub(super) replaced: Vec<String>,
 }
 
 impl Changed {
