@@ -84,7 +84,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     source::configure(routes);
     documents::configure(routes);
     routes.service(blocks::plan_block);
-    routes.service(blocks::former_tags::blocked_tags).service(blocks::former_tags::import_block);
+    routes.service(blocks::former_tags::blocked_tags);
     routes.service(running::list_running).service(running::search_running).service(running::fetch_running);
     routes.service(running::preview_documents);
     routes.service(audit::search_audit);

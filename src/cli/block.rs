@@ -15,10 +15,12 @@ use crate::access::audit::AuditRecord;
 use crate::api::audit::AuditRecords;
 use crate::api::blocks::{BlockPlan, BlockedPlace, NAMES_MAX, PlannedVersion};
 use crate::api::documents::DocumentChanges;
-use crate::client::api::{self, Failure, Node};
+use crate::client::api::{self, Node};
+use crate::client::blocks;
 use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image};
 use crate::documents::image_reference::{lone_digest, without_scheme};
 use crate::documents::scanner::SCANNER;
+use crate::http::FLOTILLA_REVISION;
 use crate::registry::image::Platform;
 use crate::terminal::confirm;
 use crate::terminal::output::{complain, counted, say};
@@ -169,12 +171,15 @@ impl BlockCommand {
         query.extend([("image", self.image.clone()), ("quick", is_quick.to_string())]);
         let fill = |request: RequestBuilder| request.query(&query);
         let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
-        Ok(api::accepted(answer).await?.json().await?)
+        let response = api::accepted(answer).await?;
+        let revision = response.headers().get(FLOTILLA_REVISION.as_str()).and_then(|it| it.to_str().ok()?.parse().ok());
+        Ok(BlockPlan { revision: revision.unwrap_or(0), ..response.json().await? })
     }
 
     /// Writes the block and prints the change. The inner error names the nodes that have not confirmed it.
     async fn write(&self, plan: &BlockPlan) -> anyhow::Result<anyhow::Result<()>> {
-        Ok(tell_changes(&add(&self.node, &plan.block(&self.reason)).await?))
+        let text = plan.block(&self.reason).text();
+        Ok(tell_changes(&blocks::add(&self.node, &blocks::path(plan.revision), &text).await?))
     }
 
     async fn show(&self, plan: &BlockPlan) {
@@ -244,17 +249,6 @@ impl BlockCommand {
         let unknown = unreachable.into_iter().map(|name| format!("perhaps others: {name} did not answer"));
         Ok(times.into_iter().map(line).chain(earlier).chain(unknown).collect())
     }
-}
-
-/// Adds a block. The node keeps what an active one with the same name stops.
-pub(super) async fn add(node: &Node, block: &Block) -> anyhow::Result<DocumentChanges> {
-    let fill = |request: RequestBuilder| request.body(block.text());
-    // The same text changes nothing, so it may be sent again while a leader is elected.
-    let response = api::with_retries(async || {
-        let response = node.open(Method::PUT, "/api/v1/documents?widen=true", fill).await;
-        api::succeeded(response.map_err(Failure::Temporary)?).await
-    });
-    Ok(response.await?.json().await?)
 }
 
 fn version_line(PlannedVersion { digest, since, current, blocked }: &PlannedVersion) -> String {

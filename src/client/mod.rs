@@ -3,6 +3,7 @@
 //! It **never** reads the state of a node except through its API.
 
 pub(crate) mod api;
+pub(crate) mod blocks;
 pub(crate) mod documents;
 pub(crate) mod password;
 pub(crate) mod remembered;

@@ -8,7 +8,6 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::content::DocumentContent;
 #[cfg(test)]
 use super::stand_ins;
 use super::{InvalidDocument, yaml};
@@ -261,7 +260,11 @@ pub(crate) fn team_in(text: &str) -> Option<String> {
 
 /// The password or the tokens in a document; `None` if it is no valid account.
 pub(crate) fn secrets_in(name: &DocumentName, text: &str) -> Option<Vec<AccountSecret>> {
-    DocumentContent::granting(name, Some(text)).secrets()
+    match name.kind() {
+        DocumentKind::User => Some(vec![User::parse(text).ok()?.secret()]),
+        DocumentKind::Robot => Some(Robot::parse(text).ok()?.secrets()),
+        _ => None,
+    }
 }
 
 /// The fingerprints of the hash of an account's password or token. Backups have them, so their form is permanent.

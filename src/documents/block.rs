@@ -109,7 +109,7 @@ impl Block {
     }
 
     /// Whether it stops everything that another block stops.
-    pub(super) fn includes(&self, other: &Self) -> bool {
+    pub(crate) fn includes(&self, other: &Self) -> bool {
         let has = |tag: &FormerTag| self.former_tags.as_ref().is_some_and(|tags| tags.contains(tag));
         self.image == other.image && self.stops_all_of(other) && other.former_tags.iter().flatten().all(has)
     }

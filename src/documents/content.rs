@@ -57,6 +57,14 @@ impl DocumentContent {
         }
     }
 
+    /// `None` for other kinds.
+    pub(crate) fn block(&self) -> Option<&Block> {
+        match self {
+            Self::Block(block) => Some(block),
+            _ => None,
+        }
+    }
+
     /// The password of a user, or the tokens of a robot; `None` for other kinds.
     pub(crate) fn secrets(&self) -> Option<Vec<AccountSecret>> {
         match self {

@@ -122,13 +122,16 @@ impl Merge<'_> {
         let Some(stored) = stored else { return Ok(text.to_owned()) };
         let mut own = Block::parse(&stored)?;
         if origin == Origin::Blocking {
+            if own.image != new.image {
+                return Err(ChangeError::invalid(format_args!("{name} blocks {}: choose another name", own.image)));
+            }
             // The new block has the current reason, and knows whether its tag is resolved.
             let mut block = new.clone();
             block.widen(&own);
             return Ok(block.text());
         }
         if origin.is_backup() && !own.can_take(new) {
-            return self.block_under_another_name(new, origin, warnings);
+            return self.block_under_another_name(new, text, origin, warnings);
         }
         let is_wider = own.widen(new);
         warnings.extend(no_room_warning(&own.add_former_tags(new.former_tags().cloned())));
@@ -139,10 +142,11 @@ impl Merge<'_> {
     fn block_under_another_name(
         &self,
         block: &Block,
+        text: &str,
         origin: Origin,
         warnings: &mut Vec<String>,
     ) -> Result<String, ChangeError> {
-        let hash = Digest::of(Algorithm::Sha256, block.clone().without_former_tags().text().as_bytes());
+        let hash = Digest::of(Algorithm::Sha256, text.as_bytes());
         let mut renamed = block.clone();
         renamed.name = format!("restored-{:.16}", hash.hex());
         let Document { name, text, .. } = Document::parse(1, &renamed.text())?;

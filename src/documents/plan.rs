@@ -188,7 +188,10 @@ impl ChangePlanner<'_> {
         let Document { name, references, content, .. } = &*document;
         let flaw = document.flaw.clone().or_else(|| Some(format!("{name}: {}", defined.flaw(references)?)));
         let is_known = was_in_force(registry, document)?;
-        if let Some(flaw) = flaw.as_ref().filter(|_| !is_known && !is_backup) {
+        if let Some(flaw) = &flaw
+            && !is_known
+            && !is_backup
+        {
             return Err(ChangeError::invalid(flaw));
         }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::{GlobMatcher, QUOTA_DEPTH, Quota, Retained, SpaceRules};
+use flotilla_raft::second_site::FollowScope;
 use serde::Deserialize;
 
 use super::delegation::{self, Delegation, Part};
@@ -312,6 +313,14 @@ impl RetentionRules {
     /// Whether a plan or a run with these rules looks at a repository, or at all that a pattern matches.
     pub(crate) fn looks_at(&self, pattern: &str) -> bool {
         self.within.as_ref().is_none_or(|paths| paths.covers(pattern)) && !self.except.covers(pattern)
+    }
+
+    /// Whether a rule may cover a repository in a scope.
+    pub(crate) fn may_reach(&self, scope: &FollowScope) -> bool {
+        self.patterns().iter().any(|(_, pattern)| match pattern.split_once(['*', '?', '{', '[']) {
+            Some((fixed, _)) if scope.0.iter().any(|followed| followed.starts_with(fixed)) => true,
+            _ => scope.covers(pattern),
+        })
     }
 
     /// The patterns for repositories, each after its place.

@@ -10,7 +10,6 @@ use flotilla_storage::StorageError;
 
 use super::account::secrets_in;
 use super::block::Block;
-use super::content::DocumentContent;
 use super::{ChangeError, DOCUMENT_MAX, Document};
 
 /// The longest name of a source, in bytes.
@@ -191,7 +190,7 @@ pub(crate) fn is_empty_list(text: &str) -> bool {
 fn reason_to_skip(registry: &Registry, document: &Document) -> Result<Option<&'static str>, ChangeError> {
     let Document { name, content, .. } = document;
     let current = text_in_force(registry, name)?;
-    if let (DocumentContent::Block(declared), Some(current)) = (content, &current) {
+    if let (Some(declared), Some(current)) = (content.block(), &current) {
         return of_block(declared, &Block::parse(current)?);
     }
     match (name.kind(), current) {

@@ -138,7 +138,6 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/admission/explain", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/admission/key", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/blocks/plan", CaughtUp, &[("GET", ADMIN)]),
-        Resource::new("/api/v1/blocks/import", CaughtUp, &[("POST", ADMIN)]),
         Resource::new("/api/v1/blocks/tags", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/running", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/api/v1/running/search", CaughtUp, &[("GET", AUDIT)]),

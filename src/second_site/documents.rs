@@ -294,7 +294,9 @@ impl CopyRound<'_> {
             deleted.extend(self.restored_but_deleted(&own, &listed).await?);
         }
 
-        self.put(retention.pause_instead(&mut deleted)?, &listed).await?;
+        let mut paused = retention.pause_own(|name| listed.digests.contains_key(name) || deleted.contains(name))?;
+        paused.extend(retention.pause_instead(&mut deleted)?);
+        self.put(paused, &listed).await?;
 
         // Accounts are deleted first, to make room. Blocks are deleted last, because a block may have been replaced by
         // another one, which must be here before.

@@ -18,6 +18,8 @@ pub(super) struct TeamRetention {
     pub(super) for_other_scope: BTreeSet<DocumentName>,
     /// The texts of those that are paused, or keep images that are not replicated.
     protecting: BTreeMap<DocumentName, String>,
+    /// The texts of this site's own rules for replicated repositories, unless they are paused or confirmed.
+    own_for_replicated: BTreeMap<DocumentName, String>,
 }
 
 impl TeamRetention {
@@ -38,6 +40,10 @@ impl TeamRetention {
                     found.for_other_scope.insert(name.clone());
                 }
             }
+            let rules = RetentionRules::parse(&text);
+            if reach.is_none() && rules.as_ref().is_ok_and(|rules| rules.may_reach(&here.scope)) {
+                found.own_for_replicated.insert(name.clone(), text.clone());
+            }
             let reach = match reach {
                 Some(CopyReach::Followed(_)) | None => CopyReach::Followed(here.scope.clone()),
                 Some(decided) => decided,
@@ -45,11 +51,21 @@ impl TeamRetention {
             let is_within =
                 |rules: RetentionRules| reach.allows(rules.patterns().iter().map(|(_, pattern)| pattern.as_str()));
             // Nobody knows what an unreadable document keeps.
-            if !RetentionRules::parse(&text).is_ok_and(is_within) {
+            if !rules.is_ok_and(is_within) {
                 found.protecting.insert(name, text);
             }
         }
         Ok(found)
+    }
+
+    /// Paused versions of the rules that only this site has for replicated repositories. After a switch, they would delete
+    /// images that the primary has kept.
+    pub(super) fn pause_own(&self, is_replaced: impl Fn(&DocumentName) -> bool) -> anyhow::Result<Vec<Document>> {
+        let mut paused = Vec::new();
+        for (_, text) in self.own_for_replicated.iter().filter(|(name, _)| !is_replaced(name)) {
+            paused.extend(parse_stored(&CopyReach::Unconfirmed.added_to(text))?);
+        }
+        Ok(paused)
     }
 
     /// Takes those documents out of `deleted` without which the default rules might delete this site's own images. Returns

@@ -279,7 +279,8 @@ fn blocks_that_are_widened_at_the_same_time_or_from_a_backup_lose_no_digest() ->
         };
         let digests = Vec::from_iter((0..10).map(|number| sha256(&[number])));
         try_join_all(digests[..8].iter().map(|digest| put("widen=true", "app:v1", digest))).await?;
-        put("restore=true", "app:v1", &digests[8]).await?;
+        put("restore=true&widen=true&unchanged_since=0", "app:v1", &digests[8]).await?;
+        ensure!(put("widen=true", "other:v1", &digests[9]).await.is_err(), "the block of app:v1 was replaced");
         for result in ["created", "unchanged"] {
             let change = put("restore=true", "other:v1", &digests[9]).await?.json()["changes"][0].clone();
             let name = change["document"].as_str().unwrap_or_default();

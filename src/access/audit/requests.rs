@@ -135,7 +135,7 @@ impl AuditRecord<'_> {
             ("GET", ["tags", _, ..]) => named(AuditVerb::ListTags, repository),
             ("GET", ["inspection"]) => self.for_each_name(AuditVerb::Inspect),
 
-            ("PUT", ["documents"]) | ("POST", ["documents", "sync" | "config-map"] | ["blocks", "import"]) => {
+            ("PUT", ["documents"]) | ("POST", ["documents", "sync" | "config-map"]) => {
                 unnamed(AuditVerb::ApplyDocument)
             }
             ("GET", ["documents", kind, name]) => named(AuditVerb::ReadDocument, &format!("{kind}/{name}")),

@@ -52,6 +52,9 @@ pub(crate) struct BlockPlan {
     /// What else the block leads to.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
+    /// In the CLI: the revision in the header of the response.
+    #[serde(skip)]
+    pub(crate) revision: u64,
 }
 
 impl BlockPlan {

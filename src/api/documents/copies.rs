@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_raft::second_site::FollowRecord;
 use flotilla_raft::secrets::{Fingerprint, SecretIndex as _};
 use flotilla_raft::{DocumentKind, DocumentName, Refusal, Registry, WholeState as _};
 use flotilla_storage::StorageError;
@@ -21,6 +22,8 @@ use crate::node::Node;
 pub(super) enum CopyHandling {
     /// It is left alone with a warning, because the same run from Git reaches the other site as well.
     Skip,
+    /// It is left alone with a warning, because the other site has a newer version than a backup.
+    Restore,
     /// The secrets that it would lose are revoked. Other changes are left out with a warning.
     RevokeOrSkip,
     /// The secrets that it would lose are revoked. Other changes are refused.
@@ -31,7 +34,8 @@ impl CopyHandling {
     /// A command that has read a document to change it must not print a password that does not work.
     pub(super) fn on(terms: Terms) -> Self {
         match terms.origin {
-            Origin::Git | Origin::Backup | Origin::Restore { .. } => Self::Skip,
+            Origin::Git => Self::Skip,
+            Origin::Backup | Origin::Restore { .. } => Self::Restore,
             Origin::Edit if !terms.is_dry_run => Self::RevokeOrRefuse,
             _ if terms.expected.is_some() => Self::RevokeOrRefuse,
             _ => Self::RevokeOrSkip,
@@ -65,7 +69,19 @@ impl CopyChanges {
             return Ok(Self::default());
         }
         let follows = node.second_sites.clone();
-        let mut copies = blocking_http(move || follows.copies()).await?;
+        let registry = node.consensus.registry().clone();
+        let read = move || Ok::<_, StorageError>((follows.copies()?, registry.follows()?));
+        let (mut copies, mut records) = blocking_http(read).await?;
+        records.retain(FollowRecord::receives_accounts);
+        // Rules that the primary lacks would delete its images after a switch. Those of a backup are paused instead.
+        for Document { name, content, .. } in put.iter() {
+            if let DocumentContent::Retention(rules) = content
+                && handling != CopyHandling::Restore
+                && let Some(record) = records.iter().find(|record| rules.may_reach(&record.scope))
+            {
+                copies.entry(name.clone()).or_insert_with(|| record.name.clone());
+            }
+        }
         copies.retain(|name, _| name.is_mirrored());
         let mut changes = BTreeMap::new();
         for document in put.extract_if(.., |document| copies.contains_key(&document.name)) {
@@ -101,7 +117,7 @@ impl CopyChanges {
             return Ok(());
         }
         let lost = match handling {
-            CopyHandling::Skip => Vec::new(),
+            CopyHandling::Skip | CopyHandling::Restore => Vec::new(),
             _ => lost_secrets(registry, &name, current.as_deref(), new.as_ref())?,
         };
         if lost.is_empty() && handling == CopyHandling::RevokeOrRefuse {

@@ -141,7 +141,8 @@ pub(crate) struct DocumentRollback {
         ("if-none-match" = Option<String>, Header, description = "`*`: only if none of the documents exists"),
         ("restore" = Option<bool>, Query,
             description = "The documents come from a backup: accept whatever was valid when it was made, and narrow no block"),
-        ("widen" = Option<bool>, Query, description = "A block also keeps all that the active one with its name stops"),
+        ("widen" = Option<bool>, Query, 
+            description = "A block keeps the digests and former tags of the active one, whenever that was changed: this overrides `unchanged_since`"),
         ("time_ms" = Option<u64>, Query,
             description = "With `restore`: the cluster is being restored, and the blocks among them were made at this time"),
         ("revive_secrets" = Option<bool>, Query, description = "Also apply passwords and tokens that have been revoked"),
@@ -167,21 +168,17 @@ async fn put_documents(
     let expected = revision::expected(&request)?;
     let unchanged_since = unchanged_since(&request)?;
     let mut terms = Terms { unchanged_since, revives_secrets: revives(&request), ..Terms::at(expected) };
-    if query(&request, "restore").is_some_and(|value| value == "true") {
-        terms.origin = backup_origin(&request)?;
-    } else if query(&request, "widen").is_some_and(|value| value == "true") {
+    if query(&request, "widen").is_some_and(|value| value == "true") {
         terms.origin = Origin::Blocking;
+        terms.unchanged_since = None;
+    }
+    if let Some(made_ms) = Restore::of(&request)?.and_then(|restore| restore.time_ms) {
+        terms.origin = Origin::Restore { made_ms };
+    } else if query(&request, "restore").is_some_and(|value| value == "true") {
+        terms.origin = Origin::Backup;
     }
     let documents = documents_in(&node, &request, payload).await?;
     Ok(respond(&editing::apply(&node, &request, documents, Vec::new(), terms).await?))
-}
-
-/// Where the documents of an import come from.
-pub(super) fn backup_origin(request: &HttpRequest) -> Result<Origin, HttpError> {
-    Ok(match Restore::of(request)?.and_then(|restore| restore.time_ms) {
-        Some(made_ms) => Origin::Restore { made_ms },
-        None => Origin::Backup,
-    })
 }
 
 /// The teams to which the changes of a client are confined; `None` for an administrator.

@@ -258,7 +258,8 @@ async fn follows_of(node: &Node) -> anyhow::Result<Vec<Follow>> {
 async fn setup(node: &Node, follow: &Follow) -> anyhow::Result<Setup> {
     let is_compared = |name: &DocumentName| match name.sharing() {
         Sharing::Local => name.kind() != DocumentKind::Follow,
-        Sharing::Mirrored => !follow.copies_accounts,
+        // A replica can have retention rules that the primary lacks.
+        Sharing::Mirrored => !follow.copies_accounts || name.kind() == DocumentKind::Retention,
         Sharing::GrowOnly => false,
     };
     let mut setup = Setup::new();

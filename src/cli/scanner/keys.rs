@@ -11,6 +11,7 @@ use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder};
 
 use crate::api::documents::DocumentVersions;
+use crate::cli::options::NoQuestion;
 use crate::client::api::Node;
 use crate::client::documents::text_at;
 use crate::documents::scanner::ScannerKeys;
@@ -46,6 +47,9 @@ pub(in crate::cli) struct InitScanner {
 /// Example: `flotilla scanner retire-key`
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct RetireKey {
+    #[command(flatten)]
+    _yes: NoQuestion,
+
     #[command(flatten)]
     node: Node,
 }

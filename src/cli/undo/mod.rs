@@ -14,6 +14,7 @@ use super::documents::tell_changes;
 use super::options::{Consent, Format, Query};
 use crate::api::undo::UndoRequest;
 use crate::client::api::{self, Failure, Node};
+use crate::client::blocks;
 use crate::documents::block::{Block, DIGESTS_MAX};
 use crate::registry::undo::{PushedKind, Reversal, UndoReport};
 use crate::terminal::confirm;
@@ -180,7 +181,7 @@ impl Undo {
         // Named after all its digests, so that it never joins a block with others.
         let all = Vec::from_iter(digests.iter().flat_map(Digest::to_key));
         block.name = format!("undo-{:.12}", Digest::of(flotilla_storage::Algorithm::Sha256, &all).hex().to_string());
-        tell_changes(&super::block::add(&self.node, &block).await?)
+        tell_changes(&blocks::add(&self.node, &blocks::path(u64::MAX), &block.text()).await?)
     }
 }
 

@@ -65,7 +65,6 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/admission/key", "audit"),
     ("GET", "/api/v1/audit", "audit"),
     ("GET", "/api/v1/blocks/plan", "admin"),
-    ("POST", "/api/v1/blocks/import", "admin"),
     ("GET", "/api/v1/blocks/tags", "audit"),
     ("GET", "/api/v1/running", "audit"),
     ("GET", "/api/v1/running/search", "audit"),

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use flotilla_raft::rules::glob;
 use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::options::Import;
 use super::source::{ImportSource, WantedImage};
-use crate::api::blocks::ImportedBlock;
+use crate::api::blocks::BlockedTags;
 use crate::api::documents::{DocumentChanges, DocumentResult};
 use crate::client::api::{self, Failure, GaveUp};
-use crate::client::documents::{reviving, tell_warnings};
-use crate::documents::block::Block;
-use crate::documents::content::DocumentContent;
+use crate::client::blocks;
+use crate::client::documents::{reviving, tell_warnings, texts};
+use crate::documents::block::{Block, no_room_warning};
 use crate::documents::former_tag::FormerTag;
 use crate::documents::parts::in_changes;
 use crate::documents::{Document, join, parse_stored};
@@ -248,7 +248,7 @@ impl Import {
         Ok(())
     }
 
-    /// Sends a block, with the tags that the archive has for it. The node only ever widens the block in force.
+    /// Sends a block, and then the tags that the archive has for it. The node only ever widens the block in force.
     async fn apply_block(
         &self,
         source: &ImportSource,
@@ -256,24 +256,54 @@ impl Import {
         document: &Document,
         block: &Block,
     ) -> anyhow::Result<()> {
+        let path = |seen| source.terms(documents.block_ms(&block.name)).added_to(&blocks::path(seen));
+        let change = match blocks::add(&self.node, &path(0), &document.text).await {
+            Ok(mut done) => done.changes.pop().context("the node has not said what became of the block")?,
+            // Whoever may not apply it can go on once an administrator has.
+            Err(_) if self.is_in_force(document, block).await => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        if change.result.is_made() {
+            say(format_args!("Blocked {}, as it was when it was exported ({}).", block.image, change.document));
+        }
+        tell_warnings(&change);
+
+        let tags = documents.former_tags.get(&block.name).cloned().unwrap_or_default();
+        let mut stored = block.clone();
+        stored.name = change.document.name().to_owned();
+        // The images are blocked already, so this must not keep them from being imported.
+        if let Err(error) = self.add_former_tags(stored, tags, &path(change.revision)).await {
+            complain(format_args!(
+                "warning: pods may use tags that have named the blocked {} without a digest: {error:#}",
+                block.image
+            ));
+        }
+        Ok(())
+    }
+
+    async fn is_in_force(&self, document: &Document, block: &Block) -> bool {
+        let found = texts(&self.node, Some(document.name.as_str()), None).await.unwrap_or_default();
+        found.iter().any(|text| Block::parse(text).is_ok_and(|stored| stored.includes(block)))
+    }
+
+    /// Adds some tags of the archive to a block, unless the history here has them as well.
+    async fn add_former_tags(&self, mut block: Block, tags: BTreeSet<FormerTag>, path: &str) -> anyhow::Result<()> {
         let wanted = glob(&self.repository)?;
         let moved = |tag: FormerTag| FormerTag { repository: self.into.clone().unwrap_or(tag.repository), ..tag };
-        let tags = documents.former_tags.get(&block.name).into_iter().flatten().cloned().map(moved);
-        let former_tags = tags.filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
-        let imported = ImportedBlock { text: document.text.clone(), former_tags };
-        let path = source.terms(documents.block_ms(&block.name)).added_to("/api/v1/blocks/import");
-        let fill = |request: RequestBuilder| request.json(&imported);
-        let response = self.node.open(Method::POST, &path, fill).await?;
-        ensure!(
-            response.status() != StatusCode::NOT_FOUND,
-            "this node runs an earlier release: upgrade the nodes first, or import with the CLI of their release"
-        );
-        let DocumentChanges { changes, .. } = api::accepted(response).await?.json().await?;
-        for change in &changes {
-            if change.result.is_made() {
-                say(format_args!("Blocked {}, as it was when it was exported ({}).", block.image, change.document));
-            }
-            tell_warnings(change);
+        let tags: BTreeSet<_> =
+            tags.into_iter().map(moved).filter(|tag| wanted.is_match(tag.repository.as_str())).collect();
+        if tags.is_empty() {
+            return Ok(());
+        }
+        let (mut known, _): (BlockedTags, _) = self.node.get("/api/v1/blocks/tags").await?;
+        let unknown = &tags - &known.blocks.remove(&block.name).unwrap_or_default();
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let mut left_out = no_room_warning(&block.add_former_tags(unknown));
+        for mut change in blocks::add(&self.node, path, &block.text()).await?.changes {
+            change.warnings.extend(left_out.take());
+            tell_warnings(&change);
         }
         Ok(())
     }
@@ -281,10 +311,7 @@ impl Import {
 
 /// The blocks among some documents, each with its content.
 fn blocks_in(documents: &[Document]) -> impl Iterator<Item = (&Document, &Block)> {
-    documents.iter().filter_map(|document| match &document.content {
-        DocumentContent::Block(block) => Some((document, block.as_ref())),
-        _ => None,
-    })
+    documents.iter().filter_map(|document| Some((document, document.content.block()?)))
 }
 
 #[cfg(test)]

@@ -1,0 +1,21 @@
+//! Adds blocks. The node merges them with those in force.
+
+use reqwest::Method;
+
+use super::api::{self, Failure, Node};
+use crate::api::documents::DocumentChanges;
+
+/// The path that adds a block. `seen` is a revision at which the active one with its name stopped nothing more. A node that
+/// cannot merge blocks then refuses the change, instead of replacing what somebody has added since.
+pub(crate) fn path(seen: u64) -> String {
+    format!("/api/v1/documents?widen=true&unchanged_since={seen}")
+}
+
+/// Sends a block to a [`path`]. The same text changes nothing, so it is sent again while a leader is elected.
+pub(crate) async fn add(node: &Node, path: &str, text: &str) -> anyhow::Result<DocumentChanges> {
+    let response = api::with_retries(async || {
+        let response = node.open(Method::PUT, path, |request| request.body(text.to_owned())).await;
+        api::succeeded(response.map_err(Failure::Temporary)?).await
+    });
+    Ok(response.await?.json().await?)
+}
