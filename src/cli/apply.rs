@@ -15,7 +15,7 @@ use similar::TextDiff;
 use super::documents::{show_changes, show_changes_after};
 use super::lockout::{self, PendingChange, rollback_command};
 use super::options::Format;
-use super::preview::ShownPreview;
+use super::preview::{ShownPreview, skipped_retention};
 use super::retention;
 use super::stopped_images::{decides_on_pods, show_stopped, show_stopped_without};
 use super::teams::{self, TeamOwner};
@@ -307,7 +307,10 @@ impl Apply {
         }
         let existing = documents.iter().map(|document| &document.name).filter(|name| in_force.contains(name));
         let mut stored_texts = BTreeMap::from_iter(texts_at(&self.node, existing.cloned().collect(), revision).await?);
-        for Document { name, text: declared, .. } in documents {
+        let may_be_replica = in_force.iter().any(|name| name.kind() == DocumentKind::Follow);
+        let skipped =
+            if may_be_replica && source.is_none() { skipped_retention(&self.node, &body).await } else { Vec::new() };
+        for Document { name, text: declared, .. } in documents.iter().filter(|it| !skipped.contains(&it.name)) {
             let plan = planned.iter().find(|change| change.document == *name);
             let text = match plan {
                 Some(ChangedDocument { result: DocumentResult::Skipped, .. }) => continue,

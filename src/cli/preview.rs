@@ -7,9 +7,10 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 
 use crate::api::deletions::DeletionPreview;
-use crate::api::documents::{ChangedDocument, DocumentChanges};
+use crate::api::documents::{ChangedDocument, DocumentChanges, DocumentResult};
 use crate::client::api::{self, Node};
 use crate::client::documents::tell_warnings;
+use crate::documents::delegation::is_retention;
 use crate::registry::maintenance::PlannedDeletion;
 use crate::terminal::output::complain;
 
@@ -67,6 +68,17 @@ impl ShownPreview {
             change.warnings.retain(|warning| !self.warnings.contains(&(change.document.clone(), warning.clone())));
         }
     }
+}
+
+/// The retention documents that a replica would skip, because only the primary can change them.
+pub(super) async fn skipped_retention(node: &Node, body: &str) -> Vec<DocumentName> {
+    let fill = |request: RequestBuilder| request.body(body.to_owned());
+    // The preview that follows reports an error.
+    let Ok(Some(planned)) = request::<DocumentChanges>(node, "/api/v1/documents/preview", fill).await else {
+        return Vec::new();
+    };
+    let skipped = planned.changes.into_iter().filter(|change| change.result == DocumentResult::Skipped);
+    skipped.map(|change| change.document).filter(is_retention).collect()
 }
 
 /// Prints the rights and all warnings of changes that had no preview.

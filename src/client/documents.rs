@@ -30,7 +30,9 @@ pub(crate) async fn list_with_texts(
         all.versions.extend(page.versions);
         next = after;
     }
-    // A node ignores a parameter that it does not know.
+    // A node ignores a parameter that it does not know, and so may list other documents, or the same ones again.
+    let mut seen = BTreeSet::new();
+    all.versions.retain(|version| seen.insert(version.document.clone()));
     let is_named = |name: &DocumentName| only.contains(name.kind_text()) || only.contains(name.as_str());
     all.versions.retain(|version| only.is_empty() || is_named(&version.document));
     Ok(all)

@@ -14,6 +14,8 @@ use serde::{Deserialize, Deserializer};
 
 use super::{Document, InvalidDocument, split, yaml};
 
+const ROOMS: [DocumentRoom; 3] = [DocumentRoom::General, DocumentRoom::Blocks, DocumentRoom::Delegable];
+
 /// The most memory for the documents of each [`DocumentRoom`], in bytes.
 const GENERAL_MEMORY_MAX: usize = 64 << 20;
 const BLOCKS_MEMORY_MAX: usize = 32 << 20;
@@ -62,17 +64,12 @@ pub(crate) fn check_change(
         after.remove(name);
     }
 
-    for room in [DocumentRoom::General, DocumentRoom::Blocks, DocumentRoom::Delegable] {
+    for room in ROOMS {
         let is_in_room = |name: &DocumentName| DocumentRoom::of(name, level) == Some(room);
         let total = |sizes: &BTreeMap<&DocumentName, usize>| -> usize {
             sizes.iter().filter(|(name, _)| is_in_room(name)).map(|(_, bytes)| bytes).sum()
         };
-        let (what, limit) = match room {
-            DocumentRoom::General => ("policies, users and other documents", GENERAL_MEMORY_MAX),
-            DocumentRoom::Blocks => ("blocks", BLOCKS_MEMORY_MAX),
-            DocumentRoom::Delegable if is_by_owner => ("documents of all teams", OWNED_MEMORY_MAX),
-            DocumentRoom::Delegable => ("robots and named access and retention documents", DELEGABLE_MEMORY_MAX),
-        };
+        let (what, limit) = limit_of(room, is_by_owner);
         if total(&after) <= limit.max(total(&before)) {
             continue;
         }
@@ -89,6 +86,29 @@ pub(crate) fn check_change(
         )));
     }
     Ok(())
+}
+
+/// The documents that take more than 90 % of their memory, in words, each with that limit.
+pub(crate) fn nearly_full(in_force: &Footprints, level: u32) -> Vec<(&'static str, ByteSize)> {
+    let mut found = Vec::new();
+    for room in ROOMS {
+        let in_room = in_force.iter().filter(|(name, _)| DocumentRoom::of(name, level) == Some(room));
+        let (what, limit) = limit_of(room, true);
+        if in_room.map(|(_, footprint)| footprint.bytes).sum::<usize>() > limit - limit / 10 {
+            found.push((what, ByteSize(limit as u64)));
+        }
+    }
+    found
+}
+
+/// The documents of a room in words, and the most memory for them in bytes.
+fn limit_of(room: DocumentRoom, is_for_owner: bool) -> (&'static str, usize) {
+    match room {
+        DocumentRoom::General => ("policies, users and other documents", GENERAL_MEMORY_MAX),
+        DocumentRoom::Blocks => ("blocks", BLOCKS_MEMORY_MAX),
+        DocumentRoom::Delegable if is_for_owner => ("documents of all teams", OWNED_MEMORY_MAX),
+        DocumentRoom::Delegable => ("robots and named access and retention documents", DELEGABLE_MEMORY_MAX),
+    }
 }
 
 /// Refuses a text whose anchors expand to too much, before anything in it is compiled. Documents that are in force do not
@@ -204,6 +224,7 @@ mod tests {
     #[test]
     fn a_full_room_takes_nothing_more_but_can_shrink_and_leaves_the_others_open() {
         let mut full = in_force("policy/old", 2 * GENERAL_MEMORY_MAX);
+        assert_eq!(nearly_full(&full, level::FLOOR), [("policies, users and other documents", ByteSize::mib(64))]);
         let refusal = check(&full, POLICY, false).unwrap_err().to_string();
         assert!(refusal.contains("64.0 MiB") && refusal.contains("the largest is policy/old"), "{refusal}");
         assert_eq!(check(&full, "kind: access\nname: pay\nrules: []\n", false), Ok(()));

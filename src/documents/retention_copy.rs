@@ -7,7 +7,7 @@ use super::source::without_source;
 
 const COMMENT: &str = "# flotilla: copied from another site for ";
 
-/// Stands in place of the repositories if the copy has replaced different rules of this site.
+/// Stands in place of the repositories if this site has had other rules than the primary.
 const UNCONFIRMED: &str = "no repository until it is confirmed";
 
 /// Stands in place of the repositories once an administrator of this site has accepted the team's rules.

@@ -44,8 +44,8 @@ impl SecondSites {
         }
         for team in self.maintenance.documents().paused_retention(self.consensus.registry())? {
             let message = format!(
-                "retention is paused for the team {team}: its rules from the other site have replaced different ones, or \
-                 also cover repositories that are not replicated"
+                "retention is paused for the team {team}: its rules differed between the sites, or also cover \
+                 repositories that are not replicated"
             );
             let remedy = format!(
                 "Check `flotilla get retention/{team}` and `flotilla history retention/{team}`. Then run \

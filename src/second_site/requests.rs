@@ -43,6 +43,10 @@ impl SecondSites {
     pub(crate) fn check_change(&self, repository: &RepositoryName) -> Result<(), HttpError> {
         let Some(record) = self.record_of(repository)? else { return Ok(()) };
         match record.refusal(repository) {
+            // It has no `follow` document that a refusal could name.
+            Some(_) if record.is_from_notice() => Err(HttpError::forbidden(format!(
+                "{repository} is read-only here, because a replica site has taken over: see `flotilla status`"
+            ))),
             Some(refusal) => Err(refusal.into()),
             None => Ok(()),
         }

@@ -16,7 +16,7 @@ use chaos_tests::{ports, tools};
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::fixture::{SOON, block_on, flotilla, on_cluster_with, push_small, succeeds, tags_of};
+use crate::fixture::{SOON, block_on, command, flotilla, on_cluster_with, push_small, succeeds, tags_of};
 
 const MIB: usize = 1 << 20;
 
@@ -354,6 +354,38 @@ fn a_backup_reads_no_earlier_index_unless_its_summary_is_lost() -> Result<()> {
         ensure!(said.contains("Deleted 0 exports and 0 blobs"), "{said}");
         let (done, said) = flotilla(&["export", "verify", archive]).await?;
         ensure!(!done && said.contains("is damaged"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_prune_deletes_nothing_while_the_newest_complete_export_is_damaged() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let folder = tempfile::tempdir()?;
+        let archive = folder.path().to_str().context("a path")?;
+        let decay = |file: &std::path::Path| -> Result<Vec<u8>> {
+            let (intact, before) = (std::fs::read(file)?, file.metadata()?);
+            std::fs::write(file, vec![0; intact.len()])?;
+            std::fs::File::open(file)?.set_modified(before.modified()?)?;
+            Ok(intact)
+        };
+        let exports = || -> Result<Vec<_>> {
+            Ok(std::fs::read_dir(folder.path().join("exports"))?.flatten().map(|file| file.path()).collect())
+        };
+        push_small(cluster, "app", "v1").await?;
+        export(cluster, &[archive]).await?;
+        let (image, _) = push_small(cluster, "app", "v2").await?;
+        export(cluster, &[archive]).await?;
+
+        let manifest = folder.path().join("blobs").join(image.digest.replace(':', "/"));
+        let intact = decay(&manifest)?;
+        let (done, said) = command(cluster, &["export", "--keep", "1", archive]).await?;
+        ensure!(!done && said.contains("is damaged") && exports()?.len() == 3, "{said}");
+
+        std::fs::write(&manifest, intact)?;
+        decay(&exports()?.into_iter().max().context("an export")?)?;
+        let (done, said) = flotilla(&["export", "prune", archive, "--keep", "1"]).await?;
+        ensure!(!done && said.contains("is damaged") && exports()?.len() == 3, "{said}");
         Ok(())
     })
 }

@@ -143,16 +143,13 @@ fn a_later_run_mounts_the_layers_that_other_repositories_have() -> Result<()> {
     const SMALL_BYTES: usize = 500_000;
     on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cluster| {
         let base = random_bytes(&mut rand::rng(), SMALL_BYTES);
-        let large = random_bytes(&mut rand::rng(), 2 << 20);
         origin.client().push("first", "v1", &Image::of_layers(vec![base.clone()]), Way::Put).await?;
-        let image = Image::of_layers(vec![base, large.clone()]);
+        let image = Image::of_layers(vec![base, random_bytes(&mut rand::rng(), 100)]);
         let second = origin.client().push("second", "v1", &image, Way::Put).await?;
         let token = add(cluster, &["robot", "add", "ci", "--group", "admins"]).await?;
         let login = format!("ci:{token}");
         let client = cluster.client().logged_in("ci", &token);
         succeeds(cluster, &["import", &proxy.url, "--repository", "first", "--user", &login]).await?;
-        // An interrupted import leaves layers that no image names yet.
-        client.push_blob("interrupted", &large, Way::Put).await?;
 
         let received = async || cluster.metric(cluster.node(0), "flotilla_http_received_bytes_total").await;
         let before = received().await?;
@@ -160,12 +157,33 @@ fn a_later_run_mounts_the_layers_that_other_repositories_have() -> Result<()> {
         let sent = received().await? - before;
         ensure!(sent < SMALL_BYTES as f64, "the node has received {sent} bytes");
         client.verify(&second).await?;
+        Ok(())
+    })
+}
 
-        // Only administrators may mount a blob without saying where it is.
-        let token = add(cluster, &["robot", "add", "guest"]).await?;
-        client.apply("{kind: access, rules: [{who: ['robot:guest'], may: push, repositories: [guest]}]}").await?;
-        let mount = format!("/v2/guest/blobs/uploads/?mount={}&from=*", sha256(&large));
-        cluster.client().logged_in("guest", &token).post(&mount).await?.expect(&[202])?;
+#[test]
+fn a_source_that_only_claims_to_have_a_layer_does_not_get_that_of_the_registry() -> Result<()> {
+    on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cluster| {
+        let layer = random_bytes(&mut rand::rng(), 1000);
+        let token = add(cluster, &["robot", "add", "ci", "--group", "admins"]).await?;
+        let client = cluster.client().logged_in("ci", &token);
+        client.push("secret", "v1", &Image::of_layers(vec![layer.clone()]), Way::Put).await?;
+        for repository in ["secret", "vendor"] {
+            let image = Image::of_layers(vec![layer.clone(), repository.as_bytes().to_vec().into()]);
+            origin.client().push(repository, "v2", &image, Way::Put).await?;
+        }
+        let archive = origin.folder().join("archive");
+        succeeds(origin, &["export", &archive.to_string_lossy()]).await?;
+        let digest = sha256(&layer);
+        std::fs::write(archive.join("blobs").join(digest.replace(':', "/")), [0; 1000])?;
+        let path = format!("/v2/vendor/blobs/{digest}");
+        proxy.now(move |request| request.path().ends_with(&digest).then(|| HttpResponse::Ok().body(vec![0; 1000])));
+
+        for source in [proxy.url.as_str(), &archive.to_string_lossy()] {
+            let (done, said) = command(cluster, &["import", source, "--user", &format!("ci:{token}")]).await?;
+            ensure!(!done && said.contains("vendor:v2"), "{said}");
+            client.get(&path).await?.expect(&[404])?;
+        }
         Ok(())
     })
 }

@@ -207,6 +207,9 @@ impl<'a> Planner<'a> {
                     plan.image
                 )));
             }
+            for version in plan.versions.iter_mut().filter(|version| blocks.of_digest(&version.digest).is_some()) {
+                version.blocked = true;
+            }
             plan.places = holders.lock().places(&plan.digests)?;
             // Otherwise, they would be lost if this block takes the place of a wider one.
             let overlapping =

@@ -9,6 +9,7 @@ use super::EXPIRES_SOON;
 use super::of_accounts::reused_secrets;
 use super::of_restore::of_restore;
 use super::of_time::of_time;
+use crate::documents::footprint;
 use crate::node::Node;
 use crate::node::cluster::surplus;
 use crate::node::scanning::enforcement;
@@ -51,7 +52,12 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
         let remedy = format!("Correct what `flotilla get {name}` prints, and apply it again");
         found.push(Problem::new(ProblemKind::DocumentIneffective, &name, format!("{name}: {flaw}"), remedy));
     }
-    found.extend(document_limits(&node.documents.names(node.consensus.registry())?));
+    let footprints = node.documents.footprints(node.consensus.registry())?;
+    found.extend(document_limits(&Vec::from_iter(footprints.keys().cloned())));
+    for (what, limit) in footprint::nearly_full(&footprints, node.consensus.level()) {
+        let message = format!("the {what} take most of their {limit} of memory; beyond that, they cannot grow");
+        found.push(Problem::new(ProblemKind::DocumentsNearlyFull, what, message, "Delete or shorten the largest ones"));
+    }
     if let Some(reason) = node.consensus.upgrade_waits_for() {
         let remedy = "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
         found.push(Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy));

@@ -8,15 +8,14 @@ use flotilla_storage::Digest;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+use super::Oci;
 use super::content;
 use super::uploads::created;
-use super::{ANY_REPOSITORY, Oci};
-use crate::documents::access::Permission;
 use crate::http::FLOTILLA_REVISION;
 use crate::http::decimal;
 use crate::http::error::HttpError;
 use crate::http::record::HandlerNotes;
-use crate::http::request::{client, query};
+use crate::http::request::query;
 use crate::process::request_id;
 use crate::registry::view::{Handout, Item, Purpose, Repository, View};
 
@@ -78,11 +77,8 @@ pub(crate) async fn mount(
     let Some(digest) = query(request, "mount").and_then(|digest| digest.parse::<Digest>().ok()) else {
         return Ok(None);
     };
-    let from = query(request, "from");
-    let is_search = from.as_deref() == Some(ANY_REPOSITORY) && client(request)?.may(Permission::Admin, None);
-    let from = match from.map(|name| name.parse::<RepositoryName>()) {
+    let from = match query(request, "from").map(|name| name.parse::<RepositoryName>()) {
         None => None,
-        Some(_) if is_search => None,
         Some(Ok(from)) => Some(from),
         Some(Err(_)) => return Ok(None),
     };
@@ -103,7 +99,7 @@ pub(crate) async fn mount(
 
     // The client must be allowed to pull from the source. Otherwise, anyone could get any blob by its digest.
     let source = from.clone().and_then(|from| view.repository(from));
-    if source.is_none() && !is_search && !view.client().is_unrestricted() {
+    if source.is_none() && !view.client().is_unrestricted() {
         return Ok(None);
     }
     // If the target needs more copies than the source has, an upload makes them.

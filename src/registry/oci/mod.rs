@@ -43,9 +43,6 @@ use crate::registry::maintenance::Maintenance;
 use crate::registry::uploads::Uploads;
 use crate::registry::view::Repository;
 
-/// The `from` with which an administrator mounts a blob from whichever repository has it.
-pub(crate) const ANY_REPOSITORY: &str = "*";
-
 /// How many tags are read at a time.
 const TAGS_PER_BATCH: usize = 1000;
 

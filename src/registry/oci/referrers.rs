@@ -69,10 +69,12 @@ pub(crate) async fn list(
         let described = match candidate {
             Candidate::Described(described) => described,
             Candidate::Large(referrer) => {
-                let manifest = oci.read_file(&digest, referrer.size).await?;
+                let manifest = oci.read_file(&digest, referrer.size).await;
                 let held = reserved.clone();
                 let described = blocking_in_turn(None, move || {
                     let _held = held;
+                    // One manifest that is out of reach must not hide the other referrers.
+                    let Ok(manifest) = manifest else { return Ok(descriptor(&digest, referrer)) };
                     let [annotations] = RawJson::parse(&manifest).fields(["annotations"]);
                     Ok::<_, HttpError>(descriptor(
                         &digest,
@@ -114,7 +116,7 @@ struct Candidates {
 enum Candidate {
     /// The descriptor as text.
     Described(String),
-    /// The annotations have to be read from the manifest.
+    /// Its annotations are abridged. The manifest has all of them.
     Large(Referrer),
 }
 
@@ -157,7 +159,7 @@ impl Candidates {
     fn add(&mut self, digest: Digest, referrer: Referrer) {
         let candidate = if Referrer::is_large(referrer.size) {
             self.manifests_bytes += referrer.size;
-            Candidate::Large(Referrer { annotations: Annotations::default(), ..referrer })
+            Candidate::Large(Referrer { annotations: referrer.annotations.abridged(), ..referrer })
         } else {
             let described = descriptor(&digest, referrer);
             self.described_bytes += described.len();

@@ -292,14 +292,14 @@ impl Export {
         if let Some(earlier) = earlier {
             put_index(archive, earlier, ELSEWHERE, origin.clone(), 0).await?;
         }
-        put_index(archive, listing, &self.repository, origin, lost).await?;
+        let written = put_index(archive, listing, &self.repository, origin, lost).await?;
         say(format_args!(
             "Exported revision {revision} with {}; wrote {}.",
             counted(blobs, "blob"),
             ByteSize(size_bytes)
         ));
         let pruned = match self.keep {
-            Some(keep) if !is_stale => Some(prune(archive, Some(&branch.name), keep, false).await?),
+            Some(keep) if !is_stale => Some(prune(archive, Some(&branch.name), keep, false, Some(&written)).await?),
             _ => None,
         };
         if self.json {
@@ -324,13 +324,14 @@ impl Export {
 }
 
 /// Writes the index of an export, and its summary. `lost` is the number of blobs and manifests that could not be read.
+/// Returns the path of the export.
 async fn put_index(
     archive: &Archive,
     mut listing: Listing,
     part: &str,
     mut annotations: BTreeMap<String, String>,
     lost: usize,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<String> {
     let time = rfc3339(now().as_millis() as u64);
     // Both may be written within a millisecond.
     let suffix = if part == ELSEWHERE { "-elsewhere" } else { "" };
@@ -352,6 +353,7 @@ async fn put_index(
             has_documents: listing.others.iter().any(|entry| entry.media_type == DOCUMENTS),
         },
         digests: listing.contents().map(|(digest, _)| digest).collect(),
+        manifests: listing.manifest_digests().collect(),
     };
     let blobs = std::mem::take(&mut listing.blobs);
     if part == ELSEWHERE {
@@ -376,7 +378,7 @@ async fn put_index(
             summary::save(archive, file, &version, &head, &contents).await;
         }
     }
-    Ok(())
+    Ok(files.swap_remove(0))
 }
 
 /// Fails if an export of a later revision has finished in the meantime.

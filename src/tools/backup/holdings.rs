@@ -11,7 +11,7 @@ use super::layout::{EXPORTS, Index};
 use super::store::{Archive, DamagedIndex};
 
 /// How many manifests are read at a time.
-const READS: usize = 32;
+pub(super) const READS: usize = 32;
 
 /// The blobs and manifests of an archive.
 pub(super) struct Holdings<'a> {

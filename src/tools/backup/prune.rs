@@ -1,15 +1,16 @@
 //! `flotilla export prune`: deletes old exports.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
 use flotilla_storage::Digest;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::ObjectMeta;
 
 use super::catalog::Catalog;
-use super::holdings::elsewhere;
+use super::holdings::{READS, elsewhere};
 use super::layout::{ANCESTORS, EXPORTS, INDEX, PART, STALE};
 use super::store::{Archive, blob_path};
 use super::summary::{self, Summaries};
@@ -40,11 +41,11 @@ struct Newer {
 /// As [`prune`], for the archive in a place, which must have the branch.
 pub(crate) async fn prune_at(place: &str, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
     let archive = Archive::open(place)?;
-    summary::load_heads(&archive, !dry_run).await?;
+    summary::load_heads(&archive, false).await?;
     if branch.is_some() {
         Catalog::of(&archive).await?.choose(&archive, branch, None)?;
     }
-    prune(&archive, branch, keep, dry_run).await
+    prune(&archive, branch, keep, dry_run, None).await
 }
 
 /// The files of the exports. Their names are times, but a machine may have had the wrong date, so revisions come first.
@@ -67,8 +68,14 @@ async fn newest_first(archive: &Archive) -> anyhow::Result<Vec<ObjectMeta>> {
 }
 
 /// Deletes all but the newest `keep` exports of a branch, by default that of the last export, and says so. A dry run only
-/// says it.
-pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
+/// says it. `just_written` is the path of an index that this process has written.
+pub(super) async fn prune(
+    archive: &Archive,
+    branch: Option<&str>,
+    keep: u32,
+    dry_run: bool,
+    just_written: Option<&str>,
+) -> anyhow::Result<Pruned> {
     let exports = newest_first(archive).await?;
     let present = archive.blobs().await?;
     let elsewhere = elsewhere(archive).await?;
@@ -82,6 +89,7 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
     let mut used: HashSet<Digest> = summaries.contents(INDEX).await?.digests.into_iter().collect();
     let mut parts = HashMap::<_, Newer>::new();
     let mut old = Vec::new();
+    let mut newest_complete = Vec::new();
     let mut spared = 0;
     let mut foreign = 0_usize;
     let mut is_next_kept = false;
@@ -106,6 +114,9 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
         } else if index.annotations.contains_key(STALE) {
             is_recent
         } else if newer.complete < keep && !index.had_losses() && needed.iter().all(has) {
+            if newer.complete == 0 {
+                newest_complete.push(path.to_owned());
+            }
             newer.complete += 1;
             spared += u32::from(!is_recent);
             true
@@ -128,6 +139,16 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
         }
     }
     drop(progress);
+    if !old.is_empty() {
+        for path in newest_complete {
+            if Some(path.as_str()) != just_written {
+                archive.index(&path).await?;
+            }
+            let mut manifests = summaries.contents(&path).await?.manifests;
+            manifests.retain(|digest| !elsewhere.contains(digest));
+            check_manifests(archive, manifests).await?;
+        }
+    }
     if !dry_run {
         let progress = ProgressBar::start("deleted", Amount::Count((old.len() + unused.len()) as u64, "file"));
         // The exports first, so that none is left without its blobs.
@@ -139,7 +160,8 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
             archive.delete(&blob_path(digest)).await?;
             progress.add(1);
         }
-        summary::delete_unused(archive).await?;
+        // They are only a cache, which another account may have written.
+        summary::delete_unused(archive).await.ok();
         archive.remove_unfinished(Duration::from_millis(BLOB_AGE_MS as u64))?;
     }
 
@@ -164,4 +186,14 @@ pub(super) async fn prune(archive: &Archive, branch: Option<&str>, keep: u32, dr
         say(format_args!("{kept} {}, because newer ones are incomplete.", counted(spared, "older export")));
     }
     Ok(pruned)
+}
+
+/// Fails if a manifest is damaged. Its summary says that an export is complete, but an older one may be the last that works.
+async fn check_manifests(archive: &Archive, digests: BTreeSet<Digest>) -> anyhow::Result<()> {
+    let progress = ProgressBar::start("checked", Amount::Count(digests.len() as u64, "manifest"));
+    let mut reads = stream::iter(&digests).map(|digest| archive.manifest(digest)).buffer_unordered(READS);
+    while reads.try_next().await.context("nothing was deleted")?.is_some() {
+        progress.add(1);
+    }
+    Ok(())
 }

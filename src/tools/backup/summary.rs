@@ -26,6 +26,8 @@ pub(super) struct Contents {
     pub(super) outline: Outline,
     /// The manifests and blobs that a restore needs.
     pub(super) digests: Vec<Digest>,
+    /// The manifests among them.
+    pub(super) manifests: BTreeSet<Digest>,
 }
 
 /// What the next export compares itself with.
@@ -95,7 +97,8 @@ impl<'a> Summaries<'a> {
         let missing = holdings.shortfall(index).await?.missing;
         let is_whole = missing.is_empty();
         digests.extend(missing);
-        Ok((Contents { outline: Outline::of(index), digests: digests.into_iter().collect() }, is_whole))
+        let manifests = index.manifests.iter().filter(|entry| entry.is_manifest()).map(|entry| entry.digest).collect();
+        Ok((Contents { outline: Outline::of(index), digests: digests.into_iter().collect(), manifests }, is_whole))
     }
 }
 

@@ -50,6 +50,8 @@ fn a_replica_cannot_change_its_copy_and_git_skips_it() -> Result<()> {
         let git = ["apply", "-f", &file.to_string_lossy(), "--prune", "--source", "git", "--yes"];
         let (is_done, said) = command(b, &git).await?;
         ensure!(is_done && said.contains("change it there"), "{said}");
+        let said = succeeds(b, &git[..3]).await?;
+        ensure!(said.contains("retention/pay skipped") && !said.contains("removes"), "{said}");
         want(&b.client(), Method::DELETE, "/api/v1/documents/retention/pay", &[], "", &[403]).await?;
         has_rule(b, "pay", 1).await?;
 
@@ -59,6 +61,30 @@ fn a_replica_cannot_change_its_copy_and_git_skips_it() -> Result<()> {
         document_when(&a.client(), "retention/pay", 404).await?;
         has_rule(a, "web", 7).await?;
         ensure!(!command(a, &["status"]).await?.1.contains("is paused"));
+        Ok(())
+    })
+}
+
+#[test]
+fn rules_that_only_the_replica_has_delete_no_replicated_image_after_a_switch() -> Result<()> {
+    on_sites(async |a, b| {
+        for (repository, tag) in [("pay/app", "v1"), ("pay/app", "v2"), ("web/app", "v1"), ("web/app", "v2")] {
+            push_small(a, repository, tag).await?;
+        }
+        a.client().apply(TEAMS).await?;
+        b.client().apply(&[TEAMS, &retention("pay", 1)].join("\n---\n")).await?;
+        pair(a, b, "accounts: true").await?;
+        status_says(b, PAUSED).await?;
+        let file = b.folder().join("git.yaml");
+        fs::write(&file, retention("web", 1))?;
+        let said = succeeds(b, &["apply", "-f", &file.to_string_lossy(), "--prune", "--source", "git"]).await?;
+        ensure!(said.contains("retention/web skipped"), "{said}");
+
+        succeeds(a, &["follow", "hand-over"]).await?;
+        succeeds(b, &["retention", "run"]).await?;
+        for repository in ["pay/app", "web/app"] {
+            ensure!(tags_of(&b.client(), repository).await? == ["v1", "v2"]);
+        }
         Ok(())
     })
 }

@@ -143,6 +143,10 @@ impl Listing {
         manifests.chain(others).chain(self.blobs.iter().map(|(digest, (_, size))| (*digest, *size)))
     }
 
+    pub(super) fn manifest_digests(&self) -> impl Iterator<Item = Digest> {
+        self.manifests.keys().map(|(_, digest)| *digest)
+    }
+
     /// The entries of its index.
     pub(super) fn entries(&self) -> impl Iterator<Item = Descriptor> {
         let manifests = self.manifests.iter().map(|(key, manifest)| self.manifest_entry(key, manifest));

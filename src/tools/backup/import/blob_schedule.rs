@@ -8,7 +8,7 @@ use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 use quick_cache::unsync::Cache;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use super::byte_progress::ByteProgress;
 use crate::registry::image::Manifest;
@@ -70,6 +70,7 @@ pub(super) struct BlobSchedule {
     pub(super) holders: HashMap<Digest, RepositoryName>,
     /// The repository that has got each blob last.
     uploads: Mutex<HashMap<Digest, SharedAttempt<RepositoryName>>>,
+    proofs: Mutex<HashMap<Digest, Arc<OnceCell<bool>>>>,
     /// When a repository was known to have a blob.
     links: Mutex<Cache<(RepositoryName, Digest), SharedAttempt<Instant>>>,
     transfers: Semaphore,
@@ -81,6 +82,7 @@ impl BlobSchedule {
         Self {
             holders: HashMap::new(),
             uploads: Mutex::default(),
+            proofs: Mutex::default(),
             links: Mutex::new(Cache::new(LINKS_MAX)),
             transfers: Semaphore::new(TRANSFERS),
             bytes: Arc::new(ByteProgress::new()),
@@ -113,6 +115,11 @@ impl BlobSchedule {
     /// The attempt to bring a blob into the registry.
     pub(super) fn upload(&self, digest: &Digest) -> SharedAttempt<RepositoryName> {
         self.uploads.lock().entry(*digest).or_default().clone()
+    }
+
+    /// Whether the bytes that the source has for a blob match its digest, once they have been read.
+    pub(super) fn proof(&self, digest: &Digest) -> Arc<OnceCell<bool>> {
+        self.proofs.lock().entry(*digest).or_default().clone()
     }
 
     /// The attempt to bring a blob into one repository.

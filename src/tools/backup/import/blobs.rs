@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use flotilla_raft::RepositoryName;
-use flotilla_storage::Digest;
+use flotilla_storage::{Digest, Hasher};
 use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
@@ -18,7 +18,6 @@ use super::options::Import;
 use super::provider::Provider;
 use super::source::ImportSource;
 use crate::client::api::{self, Failure};
-use crate::registry::oci::ANY_REPOSITORY;
 
 /// For how long a repository that had a blob is not asked again. Later, it may have collected one that no manifest names.
 const KNOWN_FOR: Duration = Duration::from_secs(30);
@@ -69,12 +68,7 @@ impl Import {
             PushAttempt::Done(holder) => Some(holder.clone()),
             PushAttempt::Failed => None,
             PushAttempt::Untried => {
-                let from = match source.blobs.holders.get(digest) {
-                    Some(holder) => Some(holder.as_str()),
-                    // An interrupted import may have left it in a repository in which no image names it yet.
-                    None if size == BlobSize::Large => Some(ANY_REPOSITORY),
-                    None => None,
-                };
+                let from = source.blobs.holders.get(digest);
                 let pushed = self.mount_or_upload(source, repository, digest, size, from).await;
                 *attempt = PushAttempt::after(&pushed, repository.clone());
                 return pushed;
@@ -82,8 +76,7 @@ impl Import {
         };
         drop(attempt);
 
-        let from = holder.as_ref().map(RepositoryName::as_str);
-        let pushed = self.mount_or_upload(source, repository, digest, size, from).await?;
+        let pushed = self.mount_or_upload(source, repository, digest, size, holder.as_ref()).await?;
         if pushed != PushedBlob::Nowhere {
             *upload.lock().await = PushAttempt::Done(repository.clone());
         }
@@ -96,17 +89,13 @@ impl Import {
         repository: &RepositoryName,
         digest: &Digest,
         size: BlobSize,
-        from: Option<&str>,
+        from: Option<&RepositoryName>,
     ) -> anyhow::Result<PushedBlob> {
-        // A manifest can name any digest. Without this check, it would get the layers of other repositories.
-        let from = match from {
-            Some(from) if from != repository.as_str() && source.provider.has_blob(repository, digest).await? => {
-                Some(from)
-            }
-            _ => None,
-        };
         let _turn = source.blobs.turn(size).await;
-        let query = from.map(|from| format!("&from={from}")).unwrap_or_default();
+        let query = match from {
+            Some(from) if from != repository && may_mount(source, repository, digest).await? => format!("&from={from}"),
+            _ => String::new(),
+        };
         let start = source.path(format!("/v2/{repository}/blobs/uploads/?mount={digest}{query}"), source.terms(None));
         let pushed = api::with_retries(async || {
             let started = self.request(Method::POST, &start, |request| request).await?;
@@ -115,7 +104,11 @@ impl Import {
                 _ => self.upload(source, repository, digest, &started).await,
             }
         });
-        pushed.await.map_err(|error| match &source.provider {
+        let pushed = pushed.await;
+        if matches!(pushed, Ok(PushedBlob::Uploaded)) {
+            source.blobs.proof(digest).set(true).ok();
+        }
+        pushed.map_err(|error| match &source.provider {
             Provider::Archive(archive, _) if format!("{error:#}").contains("DIGEST_INVALID") => anyhow!(
                 "the blob {digest} in {archive} is damaged; `flotilla export verify {}` finds all that are",
                 archive.argument()
@@ -169,6 +162,25 @@ impl Import {
             None => put,
         }
     }
+}
+
+/// Whether the source has a blob for this repository, and has shown its bytes once. A manifest can name any digest, and would
+/// otherwise get the layers of other repositories.
+async fn may_mount(source: &ImportSource, repository: &RepositoryName, digest: &Digest) -> anyhow::Result<bool> {
+    if !source.provider.has_blob(repository, digest).await? {
+        return Ok(false);
+    }
+    let read = async || {
+        // If this fails, the upload says why.
+        let Ok(Some(mut pieces)) = source.provider.blob(repository, digest).await else { return false };
+        let mut hasher = Hasher::new(digest.algorithm());
+        while let Ok(Some(piece)) = pieces.try_next().await {
+            hasher.update(&piece);
+            source.blobs.bytes.add(digest, piece.len() as u64);
+        }
+        hasher.finish() == *digest
+    };
+    Ok(*source.blobs.proof(digest).get_or_init(read).await)
 }
 
 /// The path for the rest of an upload.
