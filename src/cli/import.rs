@@ -82,8 +82,8 @@ pub(super) struct ImportArguments {
     #[arg(long, group = "documents", conflicts_with_all = ["repository", "into", "dry_run", "restore"])]
     if_awaited: bool,
 
-    /// In a restore, begin with the repositories that match this glob. Can be repeated
-    #[arg(long, value_name = "GLOB", requires = "documents", value_parser = input::repositories)]
+    /// Begin with the repositories that match this glob. Can be repeated
+    #[arg(long, value_name = "GLOB", value_parser = input::repositories)]
     first: Vec<String>,
 
     /// Also apply passwords and tokens that have been revoked. Without this, they are left out with a warning
@@ -127,7 +127,11 @@ impl ImportArguments {
                 unless_in_use: self.unless_in_use,
                 rehearsal: self.rehearsal,
                 if_awaited: self.if_awaited,
-                first: self.first,
+                first: self
+                    .first
+                    .iter()
+                    .map(|pattern| flotilla_raft::rules::glob(pattern))
+                    .collect::<Result<_, _>>()?,
                 revive_secrets: self.revive_secrets,
                 dry_run: self.dry_run,
                 is_confirmed: self.consent.yes,

@@ -35,6 +35,9 @@ pub(crate) struct Progress {
     pub(crate) unit: Cow<'static, str>,
     pub(crate) done: u64,
     pub(crate) total: Option<u64>,
+    /// The bytes so far, if the unit is something else; 0 if they are not counted.
+    #[serde(default)]
+    pub(crate) bytes: u64,
 }
 
 impl Progress {
@@ -44,7 +47,7 @@ impl Progress {
             Amount::Count(total, unit) => (Some(total), unit),
             Amount::Unknown(unit) => (None, unit),
         };
-        Self { verb: verb.into(), unit: unit.into(), done, total }
+        Self { verb: verb.into(), unit: unit.into(), done, total, bytes: 0 }
     }
 
     pub(crate) fn is_in_bytes(&self) -> bool {

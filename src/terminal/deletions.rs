@@ -53,7 +53,7 @@ pub(crate) fn why_tags_stay(coverage: RetentionCoverage) -> String {
         }
         0 => {
             return "The rules match no repository yet, so there is nothing to delete. If you expected one: `ci` is one \
-                    repository, `ci/**` is all below it, and those that follow another site or whose team is paused do not count."
+                    repository, `ci/**` is all below it, and those that follow another site or await `flotilla retention confirm` do not count."
                 .to_owned();
         }
         1 => "1 repository".to_owned(),

@@ -99,14 +99,17 @@ fn bar(progress: &Progress, time_left: Option<Duration>) -> String {
 
 /// As in `copied 1.0 MiB of 4.0 MiB, 1m 30s left`.
 fn words(progress: &Progress, time_left: Option<Duration>) -> String {
-    let Progress { verb, unit, done, total } = progress;
+    let Progress { verb, unit, done, total, bytes } = progress;
     // Work that is tried again counts twice.
     let done = (*done).min(total.unwrap_or(u64::MAX));
-    let amount = match *total {
+    let mut amount = match *total {
         Some(total) if progress.is_in_bytes() => format!("{} of {}", ByteSize(done), ByteSize(total)),
         Some(total) => format!("{done} of {}", counted(total, unit)),
         None => counted(done, unit),
     };
+    if *bytes > 0 {
+        amount.push_str(&format!(" ({})", ByteSize(*bytes)));
+    }
     match time_left {
         Some(left) => format!("{verb} {amount}, {} left", humantime::format_duration(left)),
         None => format!("{verb} {amount}"),

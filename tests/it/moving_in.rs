@@ -212,6 +212,26 @@ fn a_repository_gets_its_tags_while_a_later_one_waits_for_a_rate_limit() -> Resu
 }
 
 #[test]
+fn a_migration_begins_with_the_repositories_that_are_named_first() -> Result<()> {
+    on_registries(async |origin, proxy, cluster| {
+        for number in 0..10 {
+            push_small(origin, "dev", &format!("v{number}")).await?;
+        }
+        push_small(origin, "prod", "v1").await?;
+        let (sender, paths) = std::sync::mpsc::channel();
+        proxy.now(move |request| {
+            sender.send(request.path().to_owned()).ok();
+            None
+        });
+        succeeds(cluster, &["import", &proxy.url, "--first", "prod"]).await?;
+        let tags = Vec::from_iter(paths.try_iter().filter(|path| path.contains("/manifests/v")));
+        // Eight images begin together.
+        ensure!(tags[..8].contains(&"/v2/prod/manifests/v1".to_owned()), "{tags:?}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_manifest_does_not_get_a_layer_that_only_another_repository_of_the_source_has() -> Result<()> {
     on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cluster| {
         let layer = random_bytes(&mut rand::rng(), 1000);

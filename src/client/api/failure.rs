@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use actix_web::http::header::HttpDate;
 use anyhow::bail;
+use parking_lot::Mutex;
 use reqwest::header::DATE;
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
@@ -18,6 +19,9 @@ pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause before work is repeated.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
+
+/// After this time, the reason for repeating work is printed again.
+const TOLD_AGAIN_AFTER: Duration = Duration::from_secs(20);
 
 /// A node refuses a proof of the secret that is a minute ahead of its clock. The header `Date` may be a few seconds old.
 const CLOCKS_DIFFER_FROM: Duration = Duration::from_secs(55);
@@ -118,7 +122,6 @@ pub(crate) async fn succeeded(answer: Response) -> Result<Response, Failure> {
 /// The last failure; with the context [`GaveUp`] if it was temporary.
 pub(crate) async fn with_retries<T>(mut work: impl AsyncFnMut() -> Result<T, Failure>) -> anyhow::Result<T> {
     let mut failing_since = None;
-    let mut last = String::new();
     loop {
         let result = work().await;
         // Not since the beginning: the first node may have failed in the middle of a large blob.
@@ -130,15 +133,19 @@ pub(crate) async fn with_retries<T>(mut work: impl AsyncFnMut() -> Result<T, Fai
             Err(Failure::Temporary(error)) if since.elapsed() > RETRY_TIMEOUT => {
                 return Err(error.context(GaveUp::AfterAMinute));
             }
-            Err(Failure::Temporary(error)) => {
-                let reason = format!("{error:#}");
-                if reason != last {
-                    complain(format_args!("{reason}; trying again"));
-                    last = reason;
-                }
-            }
+            Err(Failure::Temporary(error)) => tell_retry(format!("{error:#}")),
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Says why work is repeated, unless that has just been said: many requests may fail for one reason.
+fn tell_retry(reason: String) {
+    static LAST: Mutex<Option<(String, Instant)>> = Mutex::new(None);
+    let mut last = LAST.lock();
+    if last.as_ref().is_none_or(|(told, at)| *told != reason || at.elapsed() >= TOLD_AGAIN_AFTER) {
+        complain(format_args!("{reason}; trying again"));
+        *last = Some((reason, Instant::now()));
     }
 }
 

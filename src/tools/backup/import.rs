@@ -2,7 +2,6 @@
 
 mod blob_schedule;
 mod blobs;
-mod byte_progress;
 mod copying;
 mod dates;
 mod deleted;
@@ -10,6 +9,7 @@ mod documents;
 mod opening;
 mod options;
 mod present;
+mod progress;
 mod provider;
 mod remote_images;
 mod repair;
@@ -38,7 +38,6 @@ use super::missing::Missing;
 use crate::api::restore::{ClusterLineage, RestoreStatus};
 use crate::api::retention::RetentionPlan;
 use crate::client::api::Node;
-use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::output::{complain, counted, say, say_json};
 use crate::terminal::{deletions, output};
 use opening::ImportPlan;
@@ -205,9 +204,9 @@ impl Import {
             super::cache_notes::import(&self.node, &source.cache_notes).await?;
         }
         self.apply_blocks_of(&source, &documents, &images).await?;
-        let progress = ProgressBar::start("imported", Amount::Count(images.len() as u64, "image"));
-        let changed = self.copy_and_tag(&source, registry, images, &progress).await?;
-        drop(progress);
+        source.progress.start("imported", images.len());
+        let changed = self.copy_and_tag(&source, registry, images).await?;
+        source.progress.end();
         self.tell_result(&source, registry, &changed);
         if !self.dry_run && (changed.count > 0 || !registry.imported.lock().is_empty()) {
             name_deletions(&self.node).await;
@@ -226,12 +225,11 @@ impl Import {
         source: &ImportSource,
         registry: &Present,
         images: Vec<WantedImage>,
-        progress: &ProgressBar,
     ) -> anyhow::Result<Changed> {
         let finished = Mutex::new(Vec::new());
         let end = CancellationToken::new();
         let copying = async {
-            let repositories = self.copy_all(source, registry, images, progress);
+            let repositories = self.copy_all(source, registry, images);
             repositories.for_each(async |copied| finished.lock().extend(copied.images)).await;
             end.cancel();
             anyhow::Ok(())
@@ -244,7 +242,7 @@ impl Import {
                 let began = Instant::now();
                 let images = take(&mut *finished.lock());
                 if !images.is_empty() {
-                    changed.add(self.tag_copied(source, registry, images, progress).await?);
+                    changed.add(self.tag_copied(source, registry, images).await?);
                 }
                 if is_last {
                     return anyhow::Ok(changed);
@@ -262,13 +260,12 @@ impl Import {
         source: &ImportSource,
         registry: &Present,
         mut images: Vec<(Destination, Descriptor)>,
-        progress: &ProgressBar,
     ) -> anyhow::Result<Changed> {
         let Provider::Registry(other) = &source.provider else {
             return self.change_tags(source, registry, images, self.present_tags().await?).await;
         };
         let displaced = remote_images::displaced(other, &source.missing, registry, &images).await;
-        let copied = self.copy_all(source, registry, displaced, progress);
+        let copied = self.copy_all(source, registry, displaced);
         images.extend(copied.flat_map(|copied| stream::iter(copied.images)).collect::<Vec<_>>().await);
         let present = self.add_dates(other, registry, &mut images).await?;
         self.change_tags(source, registry, images, present).await

@@ -53,6 +53,7 @@ pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> 
     drop(progress);
 
     let catalog = Catalog::of(archive).await?;
+    ensure!(!catalog.is_empty() || count == 0, "no export has finished in {archive}: run `flotilla export` again");
     ensure!(!catalog.is_empty(), "{archive} has no {INDEX}: name exactly the place that `flotilla export` was given");
     let bad_indexes = check_indexes(archive, &catalog);
     let mut paths = Vec::from_iter(catalog.exports.iter().map(|export| export.path.as_str()));

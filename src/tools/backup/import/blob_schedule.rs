@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quick_cache::unsync::Cache;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
-use super::byte_progress::ByteProgress;
+use super::progress::ImportProgress;
 use crate::registry::image::Manifest;
 
 /// How many small blobs are pushed at a time. Their time is spent on round trips.
@@ -40,6 +40,22 @@ pub(super) enum PushedBlob {
 pub(super) enum BlobSize {
     Small,
     Large,
+}
+
+impl BlobSize {
+    /// The sizes of the config and the layers of a manifest. The large ones are added to `progress`.
+    pub(super) fn all_in(manifest: &[u8], progress: &ImportProgress) -> HashMap<Digest, Self> {
+        let Manifest { config, layers, .. } = Manifest::read(manifest);
+        let mut sizes = HashMap::new();
+        for blob in config.iter().chain(&layers) {
+            let size = if blob.size <= SMALL_BYTES_MAX { Self::Small } else { Self::Large };
+            if size == Self::Large {
+                progress.expect_blob(blob.digest, blob.size);
+            }
+            sizes.insert(blob.digest, size);
+        }
+        sizes
+    }
 }
 
 /// What an import has done about a blob. The task that holds the lock makes the others wait for its attempt.
@@ -74,7 +90,6 @@ pub(super) struct BlobSchedule {
     /// When a repository was known to have a blob.
     links: Mutex<Cache<(RepositoryName, Digest), SharedAttempt<Instant>>>,
     transfers: Semaphore,
-    pub(super) bytes: Arc<ByteProgress>,
 }
 
 impl BlobSchedule {
@@ -85,22 +100,7 @@ impl BlobSchedule {
             proofs: Mutex::default(),
             links: Mutex::new(Cache::new(LINKS_MAX)),
             transfers: Semaphore::new(TRANSFERS),
-            bytes: Arc::new(ByteProgress::new()),
         }
-    }
-
-    /// Notes that the config and the layers of a manifest are about to be pushed. Returns their sizes.
-    pub(super) fn expect(&self, manifest: &[u8]) -> HashMap<Digest, BlobSize> {
-        let Manifest { config, layers, .. } = Manifest::read(manifest);
-        let mut sizes = HashMap::new();
-        for blob in config.iter().chain(&layers) {
-            let size = if blob.size <= SMALL_BYTES_MAX { BlobSize::Small } else { BlobSize::Large };
-            if size == BlobSize::Large {
-                self.bytes.expect(blob.digest, blob.size);
-            }
-            sizes.insert(blob.digest, size);
-        }
-        sizes
     }
 
     /// Waits until a blob may be pushed.

@@ -136,10 +136,10 @@ impl Import {
         let bytes = bytes.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
         let (sent, mut progress) = watch::channel(());
         let sender = sent.clone();
-        let counted = source.blobs.bytes.clone();
+        let counted = source.progress.clone();
         let blob = *digest;
         let bytes = bytes.inspect_ok(move |piece| {
-            counted.add(&blob, piece.len() as u64);
+            counted.add_bytes(&blob, piece.len() as u64);
             sender.send_replace(());
         });
         let separator = if location.contains('?') { '&' } else { '?' };
@@ -176,7 +176,7 @@ async fn may_mount(source: &ImportSource, repository: &RepositoryName, digest: &
         let mut hasher = Hasher::new(digest.algorithm());
         while let Ok(Some(piece)) = pieces.try_next().await {
             hasher.update(&piece);
-            source.blobs.bytes.add(digest, piece.len() as u64);
+            source.progress.add_bytes(digest, piece.len() as u64);
         }
         hasher.finish() == *digest
     };

@@ -123,15 +123,14 @@ impl Import {
 
             let blobs = document.blobs.iter().chain(&document.either).chain(&document.mentions);
             let blobs = stream::iter(blobs.filter(|blob| !absent.contains(*blob)));
-            let sizes = source.blobs.expect(&manifest);
+            let sizes = BlobSize::all_in(&manifest, &source.progress);
             let blobs = blobs.map(|blob| {
                 let size = sizes.get(blob).copied().unwrap_or(BlobSize::Large);
                 self.push_blob(source, &repository, blob, size).map_ok(|pushed| (*blob, pushed))
             });
             let mut was_needed = !registry.suspect.contains(&key);
-            let pushed = blobs.buffer_unordered(TRANSFERS).try_collect::<Vec<_>>().await;
-            sizes.keys().for_each(|blob| source.blobs.bytes.add(blob, u64::MAX));
-            for (blob, pushed) in pushed? {
+            for (blob, pushed) in blobs.buffer_unordered(TRANSFERS).try_collect::<Vec<_>>().await? {
+                source.progress.add_bytes(&blob, u64::MAX);
                 was_needed |= pushed == PushedBlob::Uploaded;
                 if pushed == PushedBlob::Nowhere && !document.mentions.contains(&blob) && !registry.lists(&(repository.clone(), blob)) {
                     lacking = Some(blob);

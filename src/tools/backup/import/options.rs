@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use flotilla_raft::RepositoryName;
+use flotilla_raft::rules::GlobMatcher;
 
 use crate::client::api::Node;
 
@@ -23,7 +24,7 @@ pub(crate) struct Import {
     pub(crate) unless_in_use: bool,
     pub(crate) rehearsal: bool,
     pub(crate) if_awaited: bool,
-    pub(crate) first: Vec<String>,
+    pub(crate) first: Vec<GlobMatcher>,
     pub(crate) revive_secrets: bool,
     pub(crate) dry_run: bool,
     pub(crate) is_confirmed: bool,

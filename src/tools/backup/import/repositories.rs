@@ -13,7 +13,6 @@ use super::present::Present;
 use super::provider::Provider;
 use super::source::{ImportSource, WantedImage, name_of};
 use super::window::PUSHES;
-use crate::process::progress::ProgressBar;
 use crate::tools::backup::inventory::ImageKey;
 use crate::tools::backup::layout::{Descriptor, Destination};
 use crate::tools::backup::missing::Missing;
@@ -53,29 +52,26 @@ impl Import {
         source: &'a ImportSource,
         registry: &'a Present,
         images: Vec<WantedImage>,
-        progress: &'a ProgressBar,
     ) -> impl Stream<Item = CopiedRepository> + 'a {
         let mut tallies = HashMap::<RepositoryName, Tally>::new();
         for (to, _) in &images {
             tallies.entry(to.repository.clone()).or_default().wanted += 1;
         }
         let mut images = Vec::from_iter(images.into_iter().enumerate());
-        // A policy may admit no image without its scan. Known tags come last, so that each run gets further if the source
-        // limits its requests.
+        // Known tags come last, so that each run gets further if the source limits its requests.
         images.sort_by_cached_key(|(_, (to, _))| {
             let is_known = to.tag.clone().is_some_and(|tag| registry.tags.contains_key(&(to.repository.clone(), tag)));
-            (!to.repository.holds_scans(), is_known, to.repository.clone())
+            (self.urgency(&to.repository), is_known, to.repository.clone())
         });
 
         let begun = Rc::new(Mutex::new(HashSet::new()));
-        let mut waiting = images.len();
         let copies = stream::iter(images).map(move |(position, (to, image))| {
-            waiting -= 1;
-            source.blobs.bytes.show(waiting == 0);
             let begun = begun.clone();
             async move {
                 let copied = self.copy_once(source, registry, &to, image, &begun).await;
-                progress.add(1);
+                if matches!(copied, CopiedImage::Found(_)) {
+                    source.progress.add_image();
+                }
                 (position, to, copied)
             }
         });
@@ -86,6 +82,15 @@ impl Import {
             let finished = if tally.tried == tally.wanted { tallies.remove(&name) } else { None };
             future::ready(finished.map(|tally| tally.finish(name, &source.missing)))
         })
+    }
+
+    /// Repositories with a lower number are copied first.
+    pub(super) fn urgency(&self, repository: &RepositoryName) -> usize {
+        // A policy may admit no image without its scan.
+        if repository.holds_scans() {
+            return 0;
+        }
+        1 + self.first.iter().position(|glob| glob.is_match(repository.as_str())).unwrap_or(self.first.len())
     }
 
     /// Copies an image, unless that has `begun` for another tag.

@@ -8,7 +8,6 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_raft::RepositoryName;
 use flotilla_raft::command::{RestoreStart, RestoreStep};
 use flotilla_raft::restore::{OWN_BACKUP, RestoreStage};
-use flotilla_raft::rules::glob;
 use flotilla_storage::{Algorithm, Digest};
 use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::{Method, RequestBuilder, StatusCode};
@@ -26,7 +25,6 @@ use crate::access::RESTORE_KEY_PREFIX;
 use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
 use crate::api::status::ClusterStatus;
 use crate::client::api::{self, Failure, GaveUp, Node};
-use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::confirm;
 use crate::terminal::output::{complain, say};
 use crate::tools::backup::cache_notes;
@@ -357,21 +355,16 @@ impl Import {
         repositories: ByRepository,
         run: u64,
     ) -> anyhow::Result<Changed> {
-        let first = self.first.iter().map(|pattern| glob(pattern)).collect::<Result<Vec<_>, _>>()?;
-        let urgency =
-            |name: &RepositoryName| first.iter().position(|glob| glob.is_match(name.as_str())).unwrap_or(first.len());
-        let count = repositories.values().map(|images| images.len() as u64).sum();
+        source.progress.start("restored", repositories.values().map(Vec::len).sum());
         let mut present = self.present_tags().await?;
         let mut groups = BTreeMap::<usize, Vec<_>>::new();
         for (name, images) in repositories {
-            // A policy may admit no image without its scan.
-            groups.entry(if name.holds_scans() { 0 } else { 1 + urgency(&name) }).or_default().extend(images);
+            groups.entry(self.urgency(&name)).or_default().extend(images);
         }
 
-        let progress = &ProgressBar::start("restored", Amount::Count(count, "image"));
         let mut all = Changed::default();
         for group in groups.into_values() {
-            let restores = self.copy_all(source, registry, group, progress).map(|copied| {
+            let restores = self.copy_all(source, registry, group).map(|copied| {
                 let CopiedRepository { name, images, has_all } = copied;
                 let tags = HashMap::from_iter(present.remove_entry(&name));
                 async move {
@@ -388,6 +381,7 @@ impl Import {
                 all.add(changed);
             }
         }
+        source.progress.end();
         Ok(all)
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use flotilla_raft::restore::BackupId;
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::blob_schedule::BlobSchedule;
+use super::progress::ImportProgress;
 use super::provider::Provider;
 use super::window::Window;
 use crate::registry::oci::restore::Restore;
@@ -50,6 +52,7 @@ pub(super) struct ImportSource {
     pub(super) has_guessed_order: AtomicBool,
     pub(super) window: Window,
     pub(super) blobs: BlobSchedule,
+    pub(super) progress: Arc<ImportProgress>,
 }
 
 /// An export that is restored.
@@ -110,6 +113,7 @@ impl ImportSource {
             has_guessed_order: AtomicBool::new(false),
             window,
             blobs: BlobSchedule::new(),
+            progress: Arc::new(ImportProgress::new()),
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 pub(super) const PUSHES: usize = 32;
 
 /// How many are copied at first from another registry. With more, its limit on pulls could be used up before any is complete.
-const FIRST_PUSHES: usize = 8;
+pub(super) const FIRST_PUSHES: usize = 8;
 
 /// After this many are complete, one more may be copied at a time. So a limit on pulls only interrupts a small part of a run.
 const WIDENS_AFTER: usize = 4;
