@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use chaos_tests::wait::until_ok;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use registry_client::{Method, Way};
 use serde_json::json;
@@ -109,6 +111,13 @@ pub(super) async fn audit(records: usize) -> Result<Vec<Row>> {
         client.manifest(&format!("{FOLDER}/service-{}", number % REPOSITORIES), "live").await?.expect(&[200]).map(drop)
     });
     pulls.buffer_unordered(REQUESTS).try_collect::<()>().await?;
+    // Records of reads are written a moment later, in their order.
+    client.manifest("last", "live").await?;
+    until_ok(Duration::from_secs(60), "the last pull is recorded", async || {
+        ensure!(client.get("/api/v1/audit?repository=last").await?.text().contains("/v2/last/"));
+        Ok(())
+    })
+    .await?;
 
     let mut links = Links::default();
     let command = site.command(&links.open(site.url()).await?, &["audit", "--csv"])?;
