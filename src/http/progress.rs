@@ -196,7 +196,8 @@ mod tests {
         let body = begin(&signals).await;
         signals.may_end.notify_one();
         let text = String::from_utf8(to_bytes(body).await.unwrap().to_vec()).unwrap();
-        assert!(text.starts_with(r#"{"working":{"verb":"deleted","unit":"tag","done":1,"total":4}}"#), "{text}");
+        let report = r#"{"working":{"verb":"deleted","unit":"tag","done":1,"total":4,"bytes":0}}"#;
+        assert!(text.starts_with(report), "{text}");
         assert!(text.ends_with("{\"status\":409,\"headers\":[[\"etag\",\"7\"]],\"body_bytes\":4}}\necho"), "{text}");
     }
 
