@@ -174,6 +174,9 @@ fn the_release_to_go_back_to_stays_available() -> Result<()> {
         block(cluster, &format!("app:latest --since {since}")).await?;
         ensure!(statuses().await? == [200, 200, 403, 403, 403]);
         ensure!(admit(cluster, "reg.example/app:latest").await? == Ok(format!("reg.example/app:latest@{good}")));
+        // What the block already stops is not promised to stay.
+        let said = block(cluster, "app:latest --current").await?;
+        ensure!(!said.contains("stays available"), "{said}");
         Ok(())
     })
 }

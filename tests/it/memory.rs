@@ -12,7 +12,7 @@ use chaos_tests::webhooks::{Hook, pod};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value, json};
 
-use crate::fixture::{on_cluster_with, push_small, succeeds};
+use crate::fixture::{SOON, on_cluster_with, push_small, succeeds};
 use crate::second_site::retention::upgrade;
 use crate::second_site::{catch_up, follow};
 
@@ -82,6 +82,20 @@ fn large_referrers_are_listed_with_all_their_annotations() -> Result<()> {
     on_cluster_with(single(), async |cluster| {
         let referrers = push_referrers(cluster, 20_000).await?;
         lists_all(&cluster.client(), APP, &referrers).await
+    })
+}
+
+#[test]
+fn a_large_referrer_whose_manifest_is_lost_hides_no_other() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let referrers = push_referrers(cluster, 20_000).await?;
+        let node = cluster.node(0);
+        node.stop().await?;
+        std::fs::remove_file(node.blob_file(&sha256(referrers[1].as_bytes())))?;
+        node.restart()?;
+        cluster.wait_ready(SOON).await?;
+        ensure!(listed(&cluster.client(), APP, &referrers[0]).await?.len() == referrers.len());
+        Ok(())
     })
 }
 
@@ -164,10 +178,10 @@ async fn push_referrers(cluster: &Cluster, count: usize) -> Result<Vec<String>> 
     Ok(referrers)
 }
 
-/// Checks that the pages of a list have exactly these referrers of one subject, with their annotations.
-async fn lists_all(client: &Client, repository: &str, referrers: &[String]) -> Result<()> {
-    let first: Value = serde_json::from_str(&referrers[0])?;
-    let subject = first["subject"]["digest"].as_str().context("a subject")?;
+/// The descriptors on all pages of the list that this referrer belongs to.
+async fn listed(client: &Client, repository: &str, referrer: &str) -> Result<Vec<Value>> {
+    let referrer: Value = serde_json::from_str(referrer)?;
+    let subject = referrer["subject"]["digest"].as_str().context("a subject")?;
     let mut listed = Vec::new();
     let mut next = Some(format!("/v2/{repository}/referrers/{subject}"));
     while let Some(path) = next {
@@ -175,6 +189,12 @@ async fn lists_all(client: &Client, repository: &str, referrers: &[String]) -> R
         listed.append(reply.json()["manifests"].as_array_mut().context("a list")?);
         next = reply.header("link").and_then(|link| link.split(['<', '>']).nth(1)).map(str::to_owned);
     }
+    Ok(listed)
+}
+
+/// Checks that the pages of a list have exactly these referrers of one subject, with their annotations.
+async fn lists_all(client: &Client, repository: &str, referrers: &[String]) -> Result<()> {
+    let listed = listed(client, repository, &referrers[0]).await?;
     ensure!(listed.len() == referrers.len(), "{repository} lists {} referrers", listed.len());
     for referrer in referrers {
         let digest = sha256(referrer.as_bytes());
