@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use clap::ValueEnum as _;
 use flotilla_raft::{Actor, RepositoryName};
 
@@ -11,10 +12,10 @@ use super::options::Query;
 use crate::access::audit::{AuditAction, CSV_HEADER};
 use crate::api::audit::{AuditQuery, AuditRecords, ToldGaps};
 use crate::client::api;
-use crate::process::progress::{Amount, Progress, ProgressBar};
+use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::input;
 use crate::terminal::output::{self, complain};
-use crate::values::{escape, timestamp};
+use crate::values::escape;
 
 /// Search the audit logs of all nodes, and print who did what.
 ///
@@ -115,31 +116,18 @@ impl Audit {
             self.explain_empty();
         }
         let mut told = ToldGaps::default();
-        let newest = found.records.iter().map(|record| record.time.to_string()).max().unwrap_or_default();
-        let progress = ProgressBar::empty();
+        let progress = ProgressBar::start("exported", Amount::Unknown("record"));
         loop {
             told.csv_lines(&found).into_iter().for_each(output::say);
 
             if found.next_until.is_none() {
                 break;
             }
-            progress.set(self.exported_period(&newest, &found));
+            progress.add(found.records.len() as u64);
             asked.until = found.next_until;
-            found = self.search(&asked).await?;
+            found = self.search(&asked).await.context("the output is incomplete")?;
         }
         Ok(tell_completeness(&found, &told.sentences))
-    }
-
-    /// How far an export has come after a page. The number of records is unknown, but their period is not.
-    fn exported_period(&self, newest: &str, found: &AuditRecords) -> Option<Progress> {
-        let newest = timestamp::parse(newest)?;
-        let reached = timestamp::parse(found.next_until.as_ref()?)?;
-        let mut oldest = timestamp::parse(&self.since)?;
-        if let Some(complete_since) = timestamp::parse(&found.completeness.since).filter(|since| *since < reached) {
-            oldest = oldest.max(complete_since);
-        }
-        let minutes = |since| newest.saturating_sub(since).as_secs().div_ceil(60);
-        Some(Progress::new("exported", minutes(reached), Amount::Count(minutes(oldest), "minute")))
     }
 
     fn explain_empty(&self) {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use bytesize::ByteSize;
 use reqwest::Method;
 
@@ -67,7 +67,9 @@ async fn wait_for_end(query: &Query, earlier: &[NodeScrub], wait: Duration) -> a
     let began = Instant::now();
     let progress = ProgressBar::empty();
     loop {
-        let (scrubs, _): (Scrubs, _) = api::with_retries(async || query.node.page(PATH).await).await?;
+        let asked = api::with_retries(async || query.node.page(PATH).await).await;
+        let (scrubs, _): (Scrubs, _) =
+            asked.context("nodes that still run continue the scrub (`flotilla scrub status`)")?;
         let mut done_bytes = 0;
         let mut total_bytes = 0;
         let mut has_ended = true;

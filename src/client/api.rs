@@ -85,6 +85,8 @@ struct Learned {
     clients: Mutex<HashMap<Url, Client>>,
     /// The position of the URL that answered last.
     answered: AtomicUsize,
+    /// Whether any node has answered, so that the URLs are right.
+    was_reached: AtomicBool,
     /// Whether a warning was printed.
     warned: AtomicBool,
     /// How many responses were used although their node had no quorum.
@@ -375,6 +377,7 @@ impl Node {
                 }
                 Ok(answer) => {
                     self.learned.answered.store(number, Ordering::Relaxed);
+                    self.learned.was_reached.store(true, Ordering::Relaxed);
                     self.show_warning(&answer);
                     return Ok(answer);
                 }
@@ -404,8 +407,8 @@ impl Node {
         if let Some(answer) = unready {
             return Ok(answer);
         }
-        let advice =
-            if is_listening || was_working || self.has_no_defaults { "" } else { self.advice_without_answer() };
+        let is_right_url = is_listening || was_working || self.learned.was_reached.load(Ordering::Relaxed);
+        let advice = if is_right_url || self.has_no_defaults { "" } else { self.advice_without_answer() };
         let outcome = if is_listening { "Cannot connect to" } else { "No answer from" };
         bail!(NoAnswer(format!("{outcome} {}{advice}", silent.join(" or "))))
     }

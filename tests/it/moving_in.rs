@@ -223,7 +223,8 @@ fn a_migration_begins_with_the_repositories_that_are_named_first() -> Result<()>
             sender.send(request.path().to_owned()).ok();
             None
         });
-        succeeds(cluster, &["import", &proxy.url, "--first", "prod"]).await?;
+        let said = succeeds(cluster, &["import", &proxy.url, "--first", "prod", "--first", "typo"]).await?;
+        ensure!(said.contains("--first typo matches no repository") && !said.contains("--first prod"), "{said}");
         let tags = Vec::from_iter(paths.try_iter().filter(|path| path.contains("/manifests/v")));
         // Eight images begin together.
         ensure!(tags[..8].contains(&"/v2/prod/manifests/v1".to_owned()), "{tags:?}");

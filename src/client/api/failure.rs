@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use actix_web::http::header::HttpDate;
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use parking_lot::Mutex;
 use reqwest::header::DATE;
 use reqwest::{Response, StatusCode};
@@ -89,6 +89,17 @@ impl Failure {
             Self::Final(error) | Self::Temporary(error) => error,
         }
     }
+
+    /// Replaces the many layers in which the HTTP library wraps the reason for a response that has broken off.
+    fn in_plain_words(self) -> Self {
+        let is_cut_off = |error: &anyhow::Error| error.downcast_ref().is_some_and(reqwest::Error::is_decode);
+        match self {
+            Self::Temporary(error) if is_cut_off(&error) => {
+                Self::Temporary(anyhow!("cannot read the response: {}", error.root_cause()))
+            }
+            other => other,
+        }
+    }
 }
 
 /// The context of an error that was temporary, but lasted too long.
@@ -123,7 +134,7 @@ pub(crate) async fn succeeded(answer: Response) -> Result<Response, Failure> {
 pub(crate) async fn with_retries<T>(mut work: impl AsyncFnMut() -> Result<T, Failure>) -> anyhow::Result<T> {
     let mut failing_since = None;
     loop {
-        let result = work().await;
+        let result = work().await.map_err(Failure::in_plain_words);
         // Not since the beginning: the first node may have failed in the middle of a large blob.
         let since = *failing_since.get_or_insert_with(Instant::now);
         match result {

@@ -188,6 +188,11 @@ impl Import {
             "{provider} has no image in {}",
             self.repository
         );
+        for first in &self.first {
+            if !images.iter().any(|(to, _)| first.is_match(to.repository.as_str())) {
+                complain(format_args!("warning: --first {} matches no repository of this import", first.as_str()));
+            }
+        }
         let wanted = glob(&self.repository)?;
         for key in source.export.iter().flat_map(|export| &export.lost) {
             if wanted.is_match(key.0.as_str()) && !registry.lists(key) {
@@ -204,7 +209,7 @@ impl Import {
             super::cache_notes::import(&self.node, &source.cache_notes).await?;
         }
         self.apply_blocks_of(&source, &documents, &images).await?;
-        source.progress.start("imported", images.len());
+        source.progress.start("imported", &images);
         let changed = self.copy_and_tag(&source, registry, images).await?;
         source.progress.end();
         self.tell_result(&source, registry, &changed);

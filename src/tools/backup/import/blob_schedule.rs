@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
@@ -43,15 +43,13 @@ pub(super) enum BlobSize {
 }
 
 impl BlobSize {
-    /// The sizes of the config and the layers of a manifest. The large ones are added to `progress`.
+    /// The sizes of the config and the layers of a manifest. They are added to `progress`.
     pub(super) fn all_in(manifest: &[u8], progress: &ImportProgress) -> HashMap<Digest, Self> {
         let Manifest { config, layers, .. } = Manifest::read(manifest);
         let mut sizes = HashMap::new();
         for blob in config.iter().chain(&layers) {
             let size = if blob.size <= SMALL_BYTES_MAX { Self::Small } else { Self::Large };
-            if size == Self::Large {
-                progress.expect_blob(blob.digest, blob.size);
-            }
+            progress.expect_blob(blob.digest, blob.size);
             sizes.insert(blob.digest, size);
         }
         sizes
@@ -90,6 +88,31 @@ pub(super) struct BlobSchedule {
     /// When a repository was known to have a blob.
     links: Mutex<Cache<(RepositoryName, Digest), SharedAttempt<Instant>>>,
     transfers: Semaphore,
+    pub(super) traffic: UploadTraffic,
+}
+
+/// When any upload has last moved. On a slow link, one can wait in the buffers of the network for minutes while others move.
+#[derive(Clone)]
+pub(super) struct UploadTraffic(Arc<Mutex<tokio::time::Instant>>);
+
+impl UploadTraffic {
+    fn new() -> Self {
+        Self(Arc::new(Mutex::new(tokio::time::Instant::now())))
+    }
+
+    /// Notes that an upload has sent a piece, or got its response.
+    pub(super) fn note(&self) {
+        *self.0.lock() = tokio::time::Instant::now();
+    }
+
+    /// Returns once no upload has moved for this long, counted from now at the earliest.
+    pub(super) async fn silence(&self, length: Duration) {
+        let mut left = length;
+        while !left.is_zero() {
+            tokio::time::sleep(left).await;
+            left = length.saturating_sub(self.0.lock().elapsed());
+        }
+    }
 }
 
 impl BlobSchedule {
@@ -100,6 +123,7 @@ impl BlobSchedule {
             proofs: Mutex::default(),
             links: Mutex::new(Cache::new(LINKS_MAX)),
             transfers: Semaphore::new(TRANSFERS),
+            traffic: UploadTraffic::new(),
         }
     }
 
@@ -132,5 +156,22 @@ impl BlobSchedule {
         let link = SharedAttempt::default();
         links.insert(key, link.clone());
         link
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_is_not_silent_while_another_one_moves() {
+        let traffic = UploadTraffic::new();
+        let began = tokio::time::Instant::now();
+        let other = async {
+            tokio::time::sleep(Duration::from_secs(100)).await;
+            traffic.note();
+        };
+        tokio::join!(traffic.silence(Duration::from_secs(120)), other);
+        assert_eq!(began.elapsed().as_secs(), 220);
     }
 }

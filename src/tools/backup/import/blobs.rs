@@ -10,8 +10,6 @@ use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Body, Method, Response, StatusCode};
-use tokio::sync::watch;
-use tokio::time::timeout;
 
 use super::blob_schedule::{BlobSize, PushAttempt, PushedBlob};
 use super::options::Import;
@@ -22,7 +20,7 @@ use crate::client::api::{self, Failure};
 /// For how long a repository that had a blob is not asked again. Later, it may have collected one that no manifest names.
 const KNOWN_FOR: Duration = Duration::from_secs(30);
 
-/// How long an upload may neither send a piece nor get its response.
+/// How long an upload waits while none sends a piece or gets its response.
 const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(120);
 
 /// How long an upload may take while it makes progress.
@@ -134,13 +132,12 @@ impl Import {
         let interrupted = Arc::new(Mutex::new(None));
         let noted = interrupted.clone();
         let bytes = bytes.inspect_err(move |error| *noted.lock() = Some(error.to_string()));
-        let (sent, mut progress) = watch::channel(());
-        let sender = sent.clone();
+        let traffic = source.blobs.traffic.clone();
         let counted = source.progress.clone();
         let blob = *digest;
         let bytes = bytes.inspect_ok(move |piece| {
             counted.add_bytes(&blob, piece.len() as u64);
-            sender.send_replace(());
+            traffic.note();
         });
         let separator = if location.contains('?') { '&' } else { '?' };
         let upload = source.path(format!("{location}{separator}digest={digest}"), source.terms(None));
@@ -150,10 +147,9 @@ impl Import {
                 .body(Body::wrap_stream(bytes))
                 .timeout(UPLOAD_TIMEOUT)
         });
-        // `sent` keeps the channel open after the last piece.
-        let silence = async { while timeout(UPLOAD_SILENCE_MAX, progress.changed()).await.is_ok() {} };
+        let silence = source.blobs.traffic.silence(UPLOAD_SILENCE_MAX);
         let put = tokio::select! {
-            put = put => put.map(|_| PushedBlob::Uploaded),
+            put = put => put.inspect(|_| source.blobs.traffic.note()).map(|_| PushedBlob::Uploaded),
             () = silence => Err(Failure::Temporary(anyhow!("the upload of {digest} makes no progress"))),
         };
         // Then the error of the upload would blame the wrong side.

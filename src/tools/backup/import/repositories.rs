@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::options::Import;
 use super::present::Present;
+use super::progress::DistinctImages;
 use super::provider::Provider;
 use super::source::{ImportSource, WantedImage, name_of};
 use super::window::PUSHES;
@@ -65,11 +66,14 @@ impl Import {
         });
 
         let begun = Rc::new(Mutex::new(HashSet::new()));
-        let copies = stream::iter(images).map(move |(position, (to, image))| {
+        let mut distinct = DistinctImages::default();
+        let copies = stream::iter(images).map(move |(position, wanted)| {
+            let is_counted = distinct.is_new(&wanted);
+            let (to, image) = wanted;
             let begun = begun.clone();
             async move {
                 let copied = self.copy_once(source, registry, &to, image, &begun).await;
-                if matches!(copied, CopiedImage::Found(_)) {
+                if is_counted && matches!(copied, CopiedImage::Found(_)) {
                     source.progress.add_image();
                 }
                 (position, to, copied)

@@ -334,8 +334,12 @@ impl Import {
 
         let (copies, pending): (Vec<_>, Vec<_>) = pending(&self.node).await?.into_iter().partition(|it| it.is_copy);
         let copies = Vec::from_iter(copies.into_iter().map(|repository| repository.name));
-        if is_left_to_replica(&source, registry, &repositories, &copies) {
-            self.report_each(run, &copies, RestoreStep::Complete).await?;
+        if !copies.is_empty() {
+            // The replica may have made its first copy since `registry` was listed.
+            let with_copies = self.present(&source.provider).await?;
+            if is_left_to_replica(&source, &with_copies, &repositories, &copies) {
+                self.report_each(run, &copies, RestoreStep::Complete).await?;
+            }
         }
         let pending = BTreeSet::from_iter(pending.into_iter().map(|repository| repository.name));
         let of_other_backup = Vec::from_iter(pending.iter().filter(|name| !repositories.contains_key(*name)).cloned());
@@ -355,7 +359,7 @@ impl Import {
         repositories: ByRepository,
         run: u64,
     ) -> anyhow::Result<Changed> {
-        source.progress.start("restored", repositories.values().map(Vec::len).sum());
+        source.progress.start("restored", repositories.values().flatten());
         let mut present = self.present_tags().await?;
         let mut groups = BTreeMap::<usize, Vec<_>>::new();
         for (name, images) in repositories {

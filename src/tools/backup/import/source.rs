@@ -111,9 +111,9 @@ impl ImportSource {
             is_repair: false,
             earlier: OnceCell::new(),
             has_guessed_order: AtomicBool::new(false),
+            progress: Arc::new(ImportProgress::new(window.first_width)),
             window,
             blobs: BlobSchedule::new(),
-            progress: Arc::new(ImportProgress::new()),
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 pub(super) const PUSHES: usize = 32;
 
 /// How many are copied at first from another registry. With more, its limit on pulls could be used up before any is complete.
-pub(super) const FIRST_PUSHES: usize = 8;
+const FIRST_PUSHES: usize = 8;
 
 /// After this many are complete, one more may be copied at a time. So a limit on pulls only interrupts a small part of a run.
 const WIDENS_AFTER: usize = 4;
@@ -19,7 +19,8 @@ pub(super) struct Window {
     pub(super) images: Semaphore,
     /// For their manifests, including those of platforms and signatures.
     pub(super) manifests: Semaphore,
-    first_width: usize,
+    /// How many turns there are at first.
+    pub(super) first_width: usize,
     completed: AtomicUsize,
 }
 
