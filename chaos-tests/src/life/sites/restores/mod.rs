@@ -38,6 +38,8 @@ struct Disaster {
     import: Option<SlowImport>,
     slow_layer: String,
     pushes: usize,
+    /// Whether the backup has the documents of the team.
+    has_saved_team: bool,
     /// What the site has acknowledged since the wipe.
     acknowledged: Vec<SiteChange>,
     /// What the second site had after the last change that was made there.
@@ -80,6 +82,7 @@ impl Disaster {
             import: None,
             slow_layer,
             pushes: 0,
+            has_saved_team: false,
             acknowledged: Vec::new(),
             at_second: None,
         };
@@ -104,6 +107,7 @@ impl Disaster {
             RestoreStep::Backup if self.stage <= Stage::Saved => {
                 self.await_second().await?;
                 self.site.run(&format!("export --everything {}", self.archive().display())).await?;
+                self.has_saved_team = self.site.document("retention/team").await?.is_some();
                 self.stage = Stage::Saved;
             }
             RestoreStep::Wipe if self.stage == Stage::Saved => self.wipe().await?,
@@ -174,6 +178,10 @@ impl Disaster {
         }
         // The quiet site will get another token.
         self.company.tokens.truncate(known_tokens);
+        if self.stage == Stage::Wiped && self.has_saved_team && matches!(change, SiteChange::Grant(_)) {
+            // A restore replaces the documents that Git does not declare, and names them.
+            return Ok(());
+        }
         if self.stage == Stage::Wiped && change.is_deletion() {
             // It cannot have deleted anything of the backup.
             self.acknowledged.retain(|earlier| !change.deletes(earlier));
