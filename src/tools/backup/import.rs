@@ -32,7 +32,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog::Catalog;
-use super::layout::{Descriptor, Destination, EVERYTHING, MARK};
+use super::layout::{Descriptor, Destination, EVERYTHING, MARK, WantedImage};
 use super::lineage;
 use super::missing::Missing;
 use crate::api::restore::{ClusterLineage, RestoreStatus};
@@ -43,7 +43,7 @@ use crate::terminal::{deletions, output};
 use opening::ImportPlan;
 use present::Present;
 use provider::Provider;
-use source::{ImportSource, WantedImage, name_of};
+use source::{ImportSource, name_of};
 use tags::Changed;
 
 pub(crate) use options::Import;

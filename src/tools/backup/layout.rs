@@ -257,6 +257,9 @@ impl Descriptor {
     }
 }
 
+/// A tag or manifest to import. A tag of another registry has no descriptor until it is looked up.
+pub(super) type WantedImage = (Destination, Option<Descriptor>);
+
 /// Where an image belongs.
 #[derive(Debug, Clone)]
 pub(super) struct Destination {

@@ -9,7 +9,7 @@ use reqwest::{Method, RequestBuilder};
 use super::opening::ImportPlan;
 use super::options::Import;
 use super::present::Present;
-use super::source::{ImportSource, WantedImage, name_of};
+use super::source::{ImportSource, name_of};
 use crate::api::deleted_images::{ASKED_MAX, AbsentImage, AbsentImages, DeletedAnswers};
 use crate::api::documents::DocumentVersions;
 use crate::client::api::{self, Failure};
@@ -17,7 +17,7 @@ use crate::client::documents::texts_at;
 use crate::documents::retention_copy::bare;
 use crate::terminal::confirm;
 use crate::terminal::output::complain;
-use crate::tools::backup::layout::{CLUSTER, time_ms};
+use crate::tools::backup::layout::{CLUSTER, WantedImage, time_ms};
 
 /// How many names a warning has.
 const NAMED_MAX: usize = 20;

@@ -8,7 +8,7 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::options::Import;
-use super::source::{ImportSource, WantedImage};
+use super::source::ImportSource;
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::{DocumentChanges, DocumentResult};
 use crate::client::api::{self, Failure, GaveUp};
@@ -19,7 +19,9 @@ use crate::documents::former_tag::FormerTag;
 use crate::documents::parts::in_changes;
 use crate::documents::{Document, join, parse_stored};
 use crate::terminal::output::{complain, say};
-use crate::tools::backup::layout::{BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, time_ms};
+use crate::tools::backup::layout::{
+    BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, WantedImage, time_ms,
+};
 use crate::tools::backup::store::Archive;
 use crate::tools::backup::{revoked, roles};
 

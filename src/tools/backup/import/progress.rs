@@ -5,9 +5,9 @@ use std::collections::{HashMap, HashSet};
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 
-use super::source::WantedImage;
 use crate::process::progress::{Amount, Progress, ProgressBar};
 use crate::tools::backup::inventory::ImageKey;
+use crate::tools::backup::layout::WantedImage;
 
 /// Counts an image once, however many tags it has.
 #[derive(Default)]

@@ -10,11 +10,11 @@ use futures::{StreamExt, future, stream};
 
 use super::options::Import;
 use super::present::Present;
-use super::source::{WantedImage, name_of};
+use super::source::name_of;
 use super::window::PUSHES;
 use crate::admission::workloads::RunningImages;
 use crate::terminal::output::complain;
-use crate::tools::backup::layout::{Descriptor, Destination};
+use crate::tools::backup::layout::{Descriptor, Destination, WantedImage};
 use crate::tools::backup::missing::Missing;
 use crate::tools::backup::other_registry::{OtherRegistry, RemoteContents};
 

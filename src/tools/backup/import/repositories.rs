@@ -12,10 +12,10 @@ use super::options::Import;
 use super::present::Present;
 use super::progress::DistinctImages;
 use super::provider::Provider;
-use super::source::{ImportSource, WantedImage, name_of};
+use super::source::{ImportSource, name_of};
 use super::window::PUSHES;
 use crate::tools::backup::inventory::ImageKey;
-use crate::tools::backup::layout::{Descriptor, Destination};
+use crate::tools::backup::layout::{Descriptor, Destination, WantedImage};
 use crate::tools::backup::missing::Missing;
 
 /// A repository whose images have all been tried.

@@ -19,16 +19,13 @@ use super::window::Window;
 use crate::registry::oci::restore::Restore;
 use crate::tools::backup::holdings::elsewhere;
 use crate::tools::backup::inventory::{ImageKey, Inventory, Parts};
-use crate::tools::backup::layout::{Descriptor, Destination, INDEX, Index};
+use crate::tools::backup::layout::{Destination, INDEX, Index};
 use crate::tools::backup::missing::Missing;
 use crate::tools::backup::store::Archive;
 use crate::values::timestamp::now;
 
 /// For each tag and its image in some exports, the revisions of the first and the last one that has it.
 pub(super) type EarlierTags = HashMap<(String, Digest), RangeInclusive<u64>>;
-
-/// A tag or manifest to import. A tag of another registry has no descriptor until it is looked up.
-pub(super) type WantedImage = (Destination, Option<Descriptor>);
 
 /// What an import needs to know about its source.
 pub(super) struct ImportSource {
