@@ -83,11 +83,33 @@ impl Access {
     }
 }
 
-/// A new token for a robot, and what its document says about it. Without a `lifetime`, it never expires.
-pub(crate) fn new_token(lifetime: Option<Duration>, now: Duration) -> (String, RobotToken) {
-    let (token, sha256) = token::new_robot_token();
-    let expires = lifetime.map(|lifetime| rfc3339((now + lifetime).as_millis() as u64));
-    (token, RobotToken { sha256, expires })
+/// For how long the token of a robot is valid.
+#[derive(Clone, Copy)]
+pub(crate) enum TokenLifetime {
+    Forever,
+    For(Duration),
+}
+
+impl TokenLifetime {
+    pub(crate) const MAX: Duration = Duration::from_secs(3650 * DAY.as_secs());
+
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        match crate::values::duration::parse(text) {
+            Ok(lifetime) if !lifetime.is_zero() && lifetime <= Self::MAX => Ok(Self::For(lifetime)),
+            _ if text == "never" => Ok(Self::Forever),
+            _ => Err("expected a duration such as 90d, at most ten years, or never"),
+        }
+    }
+
+    /// A new token, and what the robot's document says about it.
+    pub(crate) fn new_token(self, now: Duration) -> (String, RobotToken) {
+        let (token, sha256) = token::new_robot_token();
+        let expires = match self {
+            Self::For(lifetime) => Some(rfc3339((now + lifetime).as_millis() as u64)),
+            Self::Forever => None,
+        };
+        (token, RobotToken { sha256, expires })
+    }
 }
 
 fn hash(token: &str) -> [u8; 32] {

@@ -148,7 +148,8 @@ impl UserCommand {
                         groups.push(ADMINS.to_owned());
                     }
                     let password = new.read()?;
-                    let changes = create(&query.node, &User::new(name.clone(), groups, hashed(&password)?)).await?;
+                    let user = User::new(name.clone(), groups, hashed(&password)?);
+                    let changes = put_text(&query.node, serde_saphyr::to_string(&user)?, None).await?;
                     new.show(&query, &name, &password, format!("created user {name}"))?;
                     changes.iter().for_each(tell_warnings);
                     changes.iter().for_each(tell_notes);
@@ -296,10 +297,6 @@ async fn current(node: &Node, kind: &str, name: &str) -> anyhow::Result<(String,
     Ok((answer.text().await?, revision))
 }
 
-async fn create(node: &Node, account: &impl Serialize) -> anyhow::Result<Vec<ChangedDocument>> {
-    put_text(node, serde_saphyr::to_string(account)?, None).await
-}
-
 /// Stores the next version of an account. It keeps its source, so that removing it there still deletes it.
 async fn replace(
     node: &Node,
@@ -313,18 +310,13 @@ async fn replace(
 /// Stores the next version of this revision of an account, or a new one. The result has the warnings for the user.
 async fn put_text(node: &Node, text: String, revision: Option<String>) -> anyhow::Result<Vec<ChangedDocument>> {
     let response = send_accounts(node, text, revision, false).await?;
-    // The new password or token must be printed, even if the response cannot be read.
+    // The new password must be printed, even if the response cannot be read.
     let Ok(done) = response.json::<DocumentChanges>().await else {
         complain("warning: the change is stored, but the response with its warnings was lost: check `flotilla status`");
         return Ok(Vec::new());
     };
     Ok(done.changes)
 }
-
-/// The name of a new account is taken.
-#[derive(Debug, thiserror::Error)]
-#[error("this account already exists: choose another name, or create a new password or token for it")]
-struct AccountExists;
 
 /// Sends the next version of this revision of an account, or one or more new ones.
 async fn send_accounts(
@@ -340,11 +332,15 @@ async fn send_accounts(
     let is_new = revision.is_none();
     let answer = node.open(Method::PUT, "/api/v1/documents", fill).await?;
     if is_new && answer.status() == StatusCode::PRECONDITION_FAILED {
-        return Err(AccountExists.into());
+        bail!("this account already exists: choose another name, or create a new password or token for it");
     }
     let response = api::accepted(answer).await?;
+    tell_if_unprotected(node);
+    Ok(response)
+}
+
+fn tell_if_unprotected(node: &Node) {
     if !node.has_login() {
         complain("note: this cluster did not ask for a login; with auth = off, accounts have no effect");
     }
-    Ok(response)
 }

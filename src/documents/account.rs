@@ -155,13 +155,8 @@ pub(crate) fn is_bcrypt(hash: &str) -> bool {
 }
 
 impl Robot {
-    pub(crate) fn new(name: String, groups: Vec<String>, tokens: Vec<RobotToken>) -> Self {
-        Self { kind: "robot".to_owned(), name, team: None, groups, tokens }
-    }
-
-    /// A robot of a team.
-    pub(crate) fn of_team(name: String, team: String, tokens: Vec<RobotToken>) -> Self {
-        Self { team: Some(team), ..Self::new(name, Vec::new(), tokens) }
+    pub(crate) fn new(name: String, team: Option<String>, groups: Vec<String>, tokens: Vec<RobotToken>) -> Self {
+        Self { kind: "robot".to_owned(), name, team, groups, tokens }
     }
 
     /// Parses the document.
@@ -193,11 +188,8 @@ impl Robot {
         Ok(robot)
     }
 
-    /// Adds a token as the newest one. That revokes the oldest if there are too many, or all others if it `is_only`.
-    pub(crate) fn add_token(&mut self, token: RobotToken, is_only: bool) {
-        if is_only {
-            self.tokens.clear();
-        }
+    /// Adds a token as the newest one. That revokes the oldest if there are too many.
+    pub(crate) fn add_token(&mut self, token: RobotToken) {
         self.tokens.push(token);
         let excess = self.tokens.len().saturating_sub(TOKENS_MAX);
         self.tokens.drain(..excess);

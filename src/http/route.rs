@@ -135,6 +135,8 @@ pub(crate) static ADDED: &[Resource] = {
             .also_for_owners(),
         Resource::new("/api/v1/documents/{kind}/{name}/history", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/api/v1/documents/{kind}/{name}/rollback", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
+        Resource::new("/api/v1/robots/{name}", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
+        Resource::new("/api/v1/robots/{name}/tokens", CaughtUp, &[("POST", ADMIN)]).also_for_owners(),
         Resource::new("/api/v1/admission/explain", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/admission/key", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/api/v1/blocks/plan", CaughtUp, &[("GET", ADMIN)]),

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use actix_web::HttpRequest;
 use actix_web::web::{Data, Payload};
 use bytes::Bytes;
+use flotilla_raft::json::Object;
 use flotilla_raft::{Consensus, Tasks};
+use serde::de::DeserializeOwned;
 
 use crate::access::Access;
 use crate::access::PrivateCaches;
@@ -28,7 +30,7 @@ use crate::events::hooks::Hooks;
 use crate::events::watch::Watches;
 use crate::http::body::read_body;
 use crate::http::certificate::PortCertificate;
-use crate::http::error::HttpError;
+use crate::http::error::{Code, HttpError};
 use crate::http::freshness::Freshness;
 use crate::http::guard::Guard;
 use crate::http::memory::Share;
@@ -216,5 +218,19 @@ impl Node {
         let mut memory = self.oci.bodies.share();
         let body = read_body(request, payload, limit, self.config.body_timeout, &mut memory).await?;
         Ok((body, memory))
+    }
+
+    /// Reads a request body that is a JSON object.
+    pub(crate) async fn read_json<T: DeserializeOwned>(
+        &self,
+        request: &HttpRequest,
+        payload: Payload,
+        limit: u64,
+    ) -> Result<T, HttpError> {
+        let (body, _memory) = self.read_body(request, payload, limit).await?;
+        match serde_json::from_slice(&body) {
+            Ok(Object(value)) => Ok(value),
+            Err(error) => Err(HttpError::bad_request(Code::Unsupported, error.to_string())),
+        }
     }
 }

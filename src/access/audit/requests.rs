@@ -143,6 +143,7 @@ impl AuditRecord<'_> {
             ("POST", ["documents", kind, name, "rollback"]) => {
                 named(AuditVerb::RollBackDocument, &format!("{kind}/{name}"))
             }
+            ("POST", ["robots", name, ..]) => named(AuditVerb::ApplyDocument, &format!("robot/{name}")),
             ("POST", ["retention" | "running" | "documents", "preview"]) => unnamed(AuditVerb::PreviewDocuments),
             ("POST", ["deletions", .., "preview"]) => named(AuditVerb::PreviewDeletion, repository),
             ("PUT", ["settings"]) => named(AuditVerb::ApplyDocument, "settings/default"),

@@ -10,6 +10,7 @@ mod idle;
 mod listing;
 pub(super) mod owners;
 mod preview;
+pub(crate) mod robots;
 mod sync;
 pub(crate) mod unconfirmed;
 
@@ -65,7 +66,9 @@ pub(crate) fn configure(routes: &mut impl Routes) {
         .service(get_document)
         .service(delete_document)
         .service(document_history)
-        .service(roll_document_back);
+        .service(roll_document_back)
+        .service(robots::create_robot)
+        .service(robots::renew_token);
 }
 
 /// Versions of documents.

@@ -2,23 +2,28 @@
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::DocumentKind;
+use reqwest::{Method, StatusCode};
+use serde::Serialize;
 use serde_json::json;
 
-use super::{AccountExists, GroupChange, create, current, name, replace, show_groups};
-use crate::access::robots::new_token;
+use super::{GroupChange, current, name, replace, show_groups, tell_if_unprotected};
+use crate::access::robots::TokenLifetime;
 use crate::api::documents::DocumentVersions;
+use crate::api::documents::robots::{IssuedRobotToken, NewRobot, TokenRenewal};
 use crate::cli::options::{NoQuestion, Query};
 use crate::cli::preview::{tell_effects, tell_notes};
 use crate::cli::teams::TeamOwner;
 use crate::client::api::{self, Node, if_not_admin};
-use crate::client::documents::{list_with_texts, take_text, tell_warnings, text_at};
-use crate::documents::account::{Robot, RobotToken};
+use crate::client::documents::{list_with_texts, take_text, tell_warnings};
+use crate::documents::account::Robot;
+use crate::http::FLOTILLA_REVISION;
+use crate::terminal::input;
 use crate::terminal::output::{complain, say_empty, table, time};
-use crate::values::timestamp::{self, now, rfc3339};
+use crate::values::duration::since_epoch;
+use crate::values::timestamp::{now, rfc3339};
 
 /// Manage robots, their groups and tokens
 ///
@@ -56,8 +61,8 @@ pub(in crate::cli) struct AddRobot {
     print: bool,
 
     /// How long the token is valid, such as 90d; default: forever
-    #[arg(long, value_name = "DURATION", value_parser = Lifetime::parse)]
-    expires: Option<Lifetime>,
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    expires: Option<String>,
 
     #[command(flatten)]
     query: Query,
@@ -93,8 +98,8 @@ pub(in crate::cli) struct Token {
     revoke: bool,
 
     /// How long the token is valid, such as 90d, or never; default: as long as the current token was
-    #[arg(long, value_name = "DURATION", value_parser = Lifetime::parse)]
-    expires: Option<Lifetime>,
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    expires: Option<String>,
 
     #[command(flatten)]
     _yes: NoQuestion,
@@ -103,11 +108,10 @@ pub(in crate::cli) struct Token {
     query: Query,
 }
 
-/// For how long a token is valid.
-#[derive(Debug, Clone, Copy)]
-enum Lifetime {
-    Forever,
-    For(Duration),
+fn lifetime(text: &str) -> Result<String, &'static str> {
+    // This warns of a duration that is easily misread.
+    input::duration(text).ok();
+    TokenLifetime::parse(text).map(|_| text.to_owned())
 }
 
 impl RobotCommand {
@@ -126,37 +130,40 @@ impl RobotCommand {
 
 impl AddRobot {
     async fn run(self) -> anyhow::Result<()> {
+        if self.print {
+            return self.print_document();
+        }
         let team = match &self.team {
-            None if !self.print => self.own_team().await?,
+            None => self.own_team().await?,
             team => team.clone(),
         };
-        let Self { name, groups, print, expires, query, .. } = self;
-        let (token, stored) = expires.unwrap_or(Lifetime::Forever).new_token();
-        let mut created = json!({ "name": name, "team": team, "token": token, "expires": stored.expires });
-        let robot = match &team {
-            Some(team) => Robot::of_team(name.clone(), team.clone(), vec![stored]),
-            None => Robot::new(name.clone(), groups, vec![stored]),
-        };
-        if print {
-            let document = serde_saphyr::to_string(&robot)?;
-            if !query.json {
-                complain(format_args!("token: {token}"));
-                // Scripts take all of standard error for the token, and the document has the date.
-                if std::io::stderr().is_terminal() {
-                    tell_expiry(&query, &robot);
-                }
-            }
-            created["document"] = json!(document);
-            return query.show(&created, |_| document.trim_end().to_owned());
-        }
-
-        let changes = create(&query.node, &robot).await.map_err(|error| explain_refusal(error, &name))?;
-        let of_team = team.as_ref().map_or_else(String::new, |team| format!(" of the team {team}"));
+        let Self { name, groups, expires, query, .. } = self;
+        let wanted = NewRobot { team: team.clone(), groups, expires };
+        let IssuedRobotToken { token, expires, result, .. } = request_token(&query.node, &name, "", &wanted).await?;
+        let created = json!({ "name": name, "team": team, "token": token, "expires": expires });
+        let of_team = team.map_or_else(String::new, |team| format!(" of the team {team}"));
         query.show(&created, |_| format!("created robot {name}{of_team}\ntoken: {token}"))?;
-        tell_expiry(&query, &robot);
-        changes.iter().for_each(tell_warnings);
-        changes.iter().for_each(tell_notes);
+        tell_expiry(&query, expires.as_deref());
+        result.changes.iter().for_each(tell_warnings);
+        result.changes.iter().for_each(tell_notes);
         Ok(())
+    }
+
+    fn print_document(self) -> anyhow::Result<()> {
+        let Self { name, team, groups, expires, query, .. } = self;
+        let lifetime = TokenLifetime::parse(expires.as_deref().unwrap_or("never")).map_err(anyhow::Error::msg)?;
+        let (token, stored) = lifetime.new_token(now());
+        let expires = stored.expires.clone();
+        let document = serde_saphyr::to_string(&Robot::new(name.clone(), team.clone(), groups, vec![stored]))?;
+        if !query.json {
+            complain(format_args!("token: {token}"));
+        }
+        // Scripts take all of standard error for the token, and the document has the date.
+        if std::io::stderr().is_terminal() {
+            tell_expiry(&query, expires.as_deref());
+        }
+        let created = json!({ "name": name, "team": team, "token": token, "expires": expires, "document": document });
+        query.show(&created, |_| document.trim_end().to_owned())
     }
 
     /// The team of an owner who has named none; `None` for other clients.
@@ -176,75 +183,43 @@ impl AddRobot {
     }
 }
 
-/// Explains that the name of a new robot is taken.
-fn explain_refusal(error: anyhow::Error, name: &str) -> anyhow::Error {
-    if error.is::<AccountExists>() {
-        return anyhow::anyhow!(
-            "the robot {name} already exists: choose another name, or give it a new token with `flotilla robot token {name}`"
-        );
-    }
-    error
-}
-
 impl Token {
     async fn run(self) -> anyhow::Result<()> {
         let Self { name, revoke, expires, query, .. } = self;
-        let (text, revision) = current(&query.node, "robot", &name).await?;
-        let mut robot = Robot::parse(&text)?;
-        let lifetime = match expires {
-            Some(lifetime) => lifetime,
-            None => Lifetime::of_newest_token(&query.node, &robot).await?,
-        };
-        let (token, stored) = lifetime.new_token();
-        let created = json!({ "name": name, "token": token, "expires": stored.expires });
-        robot.add_token(stored, revoke);
-        let keeps_previous = robot.tokens.iter().rev().skip(1).any(|it| it.expires_at().is_none_or(|end| end > now()));
-        let changes = replace(&query.node, &robot, &text, revision).await?;
+        let IssuedRobotToken { token, expires, kept_tokens, result } =
+            request_token(&query.node, &name, "/tokens", &TokenRenewal { expires, revoke }).await?;
+        let created = json!({ "name": name, "token": token, "expires": expires });
         let revoked = if revoke { format!("revoked all earlier tokens of {name}\n") } else { String::new() };
         query.show(&created, |_| format!("{revoked}token: {token}"))?;
-        tell_expiry(&query, &robot);
-        if keeps_previous {
+        tell_expiry(&query, expires.as_deref());
+        if kept_tokens > 0 {
             complain("note: the previous token stays valid. To revoke it, run this command with --revoke");
         }
-        changes.iter().for_each(tell_warnings);
+        result.changes.iter().for_each(tell_warnings);
         Ok(())
     }
 }
 
-impl Lifetime {
-    fn parse(text: &str) -> Result<Self, &'static str> {
-        let years = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-        match crate::terminal::input::duration(text) {
-            Ok(duration) if !duration.is_zero() && duration <= years => Ok(Self::For(duration)),
-            _ if text == "never" => Ok(Self::Forever),
-            _ => Err("expected a duration such as 90d, at most ten years, or never"),
-        }
-    }
-
-    /// The document only says when a token expires. Its history says when the token was added.
-    async fn of_newest_token(node: &Node, robot: &Robot) -> anyhow::Result<Self> {
-        let Some(token) = robot.tokens.last().filter(|token| token.expires.is_some()) else { return Ok(Self::Forever) };
-        let (history, _): (DocumentVersions, _) =
-            node.get(&format!("/api/v1/documents/robot/{}/history", robot.name)).await?;
-        let mut stored_at = None;
-        for version in history.versions {
-            if version.deleted || !token.is_in(&text_at(node, &version.document, version.revision).await?) {
-                break;
-            }
-            stored_at = timestamp::parse(&version.time);
-        }
-        let lifetime = stored_at.and_then(|stored_at| token.lifetime(stored_at));
-        lifetime
-            .map(Self::For)
-            .context("the current token has expired, and its lifetime is not known: choose one with --expires")
-    }
-
-    fn new_token(self) -> (String, RobotToken) {
-        match self {
-            Self::For(lifetime) => new_token(Some(lifetime), now()),
-            Self::Forever => new_token(None, now()),
-        }
-    }
+/// Sends a request to a path below that of a robot.
+async fn request_token(
+    node: &Node,
+    name: &str,
+    below: &str,
+    body: &impl Serialize,
+) -> anyhow::Result<IssuedRobotToken> {
+    let response =
+        node.open(Method::POST, &format!("/api/v1/robots/{name}{below}"), |request| request.json(body)).await?;
+    ensure!(
+        response.status() != StatusCode::NOT_FOUND || response.headers().contains_key(FLOTILLA_REVISION.as_str()),
+        "this command needs a node of Flotilla 0.18 or later: upgrade the nodes first, or use the CLI of their release"
+    );
+    let issued = api::accepted(response).await?.json().await.with_context(|| {
+        format!(
+            "the token is stored, but the response was lost: get another with `flotilla robot token {name} --revoke`"
+        )
+    })?;
+    tell_if_unprotected(node);
+    Ok(issued)
 }
 
 impl RobotGroups {
@@ -269,7 +244,7 @@ async fn list_robots(query: &Query) -> anyhow::Result<()> {
     let mut table = table(["robot", "team", "groups", "newest token", "previous token"]);
     let mut robots = Vec::new();
     for Robot { name, team, groups, tokens, .. } in readable_robots(&query.node).await.map_err(if_not_admin)? {
-        let expiries = tokens.iter().rev().map(expiry);
+        let expiries = tokens.iter().rev().map(|token| expiry(token.expires.as_deref()));
         table.add_row([name.clone(), team.clone().unwrap_or_default(), groups.join(", ")].into_iter().chain(expiries));
         let tokens: Vec<_> = tokens.iter().map(|token| json!({ "expires": token.expires })).collect();
         robots.push(json!({ "name": name, "team": team, "groups": groups, "tokens": tokens }));
@@ -300,17 +275,15 @@ async fn readable_robots(node: &Node) -> anyhow::Result<Vec<Robot>> {
     Ok(robots)
 }
 
-/// Says when the newest token of a robot expires. The JSON output has that already.
-fn tell_expiry(query: &Query, robot: &Robot) {
-    if !query.json
-        && let Some(token) = robot.tokens.last()
-    {
-        complain(format_args!("note: this token {}", expiry(token)));
+/// Says when a new token expires. The JSON output has that already.
+fn tell_expiry(query: &Query, expires: Option<&str>) {
+    if !query.json {
+        complain(format_args!("note: this token {}", expiry(expires)));
     }
 }
 
-fn expiry(token: &RobotToken) -> String {
-    let Some(end) = token.expires_at() else { return "never expires".to_owned() };
+fn expiry(expires: Option<&str>) -> String {
+    let Some(end) = expires.and_then(|time| since_epoch(time).ok()) else { return "never expires".to_owned() };
     let verb = if end <= now() { "expired" } else { "expires" };
     format!("{verb} {}", time(&rfc3339(end.as_millis() as u64)))
 }

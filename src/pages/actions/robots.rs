@@ -1,7 +1,5 @@
 //! Adds the robots of a team, gives them new tokens, and deletes them.
 
-use std::time::Duration;
-
 use actix_web::ResponseError as _;
 use actix_web::http::StatusCode;
 use flotilla_raft::pull_counts::DAY_MS;
@@ -14,20 +12,18 @@ use super::members::{PERMISSIONS, RulesChange, patterns_field, rights_table};
 use super::results::{ActionResult, NewToken};
 use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_about};
-use crate::access::robots;
-use crate::api::documents::DocumentChanges;
-use crate::documents::account::{Robot, RobotToken, check_name};
+use crate::access::robots::TokenLifetime;
+use crate::api::documents::robots::{self, IssuedRobotToken, NewRobot, TokenRenewal, TokenRequest};
+use crate::api::documents::{DocumentChanges, Terms};
+use crate::documents::account::{Robot, check_name};
 use crate::documents::members;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::pages::{addresses, ui};
-use crate::registry::view::View;
+use crate::values::duration::since_epoch;
 
 /// For how many days a token can be valid, with the words.
 const LIFETIMES: [(&str, &str); 4] =
     [("90", "In 90 days"), ("30", "In 30 days"), ("365", "In a year"), ("never", "Never")];
-
-/// The longest time for which a token can be valid, unless it never expires.
-const DAYS_MAX: u64 = 3650;
 
 /// What can become of the earlier tokens of a robot that gets a new one.
 const EARLIER_TOKENS: [(&str, &str); 2] =
@@ -44,15 +40,13 @@ pub(super) enum RobotAction {
 /// A change of a robot, and of the rules that name it.
 struct RobotChange {
     name: DocumentName,
-    /// The robot afterwards; `None` if it is deleted.
-    robot: Option<Robot>,
+    changes: DocumentChanges,
     /// Its new token. That of a plan is thrown away.
-    token: Option<String>,
+    token: Option<NewToken>,
     /// How many of its tokens work before.
     earlier_tokens: usize,
     /// How many of those still work afterwards.
     kept_tokens: usize,
-    rules: Option<RulesChange>,
     /// For a new robot: whether the rules of the team name it already.
     has_other_rules: bool,
 }
@@ -81,7 +75,13 @@ pub(super) async fn inputs_to_add(step: &ActionStep<'_>) -> Result<Markup, HttpE
 /// The fields for a new token.
 pub(super) async fn inputs_to_renew(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
     let (name, robot) = existing(step, &TeamDocuments::of(step).await?).await?;
-    let days = current_lifetime(step, &name, robot).await?;
+    let days = match robots::current_lifetime(step.request, &robot).await? {
+        Some(TokenLifetime::For(lifetime)) => {
+            (lifetime.min(TokenLifetime::MAX).as_millis() as u64).div_ceil(DAY_MS).to_string()
+        }
+        Some(TokenLifetime::Forever) if !robot.tokens.is_empty() => "never".to_owned(),
+        _ => String::new(),
+    };
     let words = format!("In {days} days");
     let mut lifetimes = LIFETIMES.to_vec();
     if !days.is_empty() && lifetimes.iter().all(|(known, _)| *known != days) {
@@ -96,31 +96,17 @@ pub(super) async fn inputs_to_renew(step: &ActionStep<'_>) -> Result<Markup, Htt
     })
 }
 
-/// The value of the field `days` that gives a new token the lifetime of the newest one; empty if that is not known.
-async fn current_lifetime(step: &ActionStep<'_>, name: &DocumentName, mut robot: Robot) -> Result<String, HttpError> {
-    let Some(token) = robot.tokens.pop() else { return Ok(String::new()) };
-    if token.expires.is_none() {
-        return Ok("never".to_owned());
-    }
-    let view = View::of(step.request)?;
-    let name = name.clone();
-    let lifetime = blocking_http(move || view.token_lifetime(&name, &token)).await?;
-    Ok(lifetime
-        .map(|lifetime| (lifetime.as_millis() as u64).div_ceil(DAY_MS).min(DAYS_MAX).to_string())
-        .unwrap_or_default())
-}
-
 /// What the change of the robot would do.
 pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<ActionPlan, HttpError> {
     let documents = TeamDocuments::of(step).await?;
-    let change = RobotChange::of(step, action, &documents).await?;
-    let changes = change.apply(&documents, true).await?;
+    let change = RobotChange::make(step, action, &documents, true).await?;
+    let changes = &change.changes;
     let (summary, undo) = match action {
         RobotAction::Add if change.has_other_rules => (
             "This creates a robot, and shows its token once.",
             "You can delete the robot later. That also takes it out of those rules, unless they come from Git or from another site.",
         ),
-        RobotAction::Add if change.rules.is_none() => (
+        RobotAction::Add if !adds_rule(step) => (
             "This creates a robot, and shows its token once. No rule is added, so it only gets what existing rules give it.",
             "You can undo this by deleting the robot.",
         ),
@@ -139,16 +125,16 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
     let facts = html! {
         p { (summary) }
         (change.details(&documents.team.name))
-        @if changes.changes.iter().any(|change| change.document.kind() == DocumentKind::Access) { (rights_table(&changes)) }
+        @if changes.changes.iter().any(|change| change.document.kind() == DocumentKind::Access) { (rights_table(changes)) }
     };
-    Ok(ActionPlan { warnings: warnings_about(&changes, ""), ..ActionPlan::new(facts, undo) })
+    Ok(ActionPlan { warnings: warnings_about(changes, ""), ..ActionPlan::new(facts, undo) })
 }
 
 /// Changes the robot and its rules together.
 pub(super) async fn run(step: &ActionStep<'_>, action: RobotAction) -> Result<ActionResult, HttpError> {
     let documents = TeamDocuments::of(step).await?;
-    let change = RobotChange::of(step, action, &documents).await?;
-    let changes = change.apply(&documents, false).await?;
+    let change = RobotChange::make(step, action, &documents, false).await?;
+    let changes = &change.changes;
     let team = documents.team.name.clone();
     let robot = change.name.name().to_owned();
     let (title, sentence) = match action {
@@ -159,87 +145,68 @@ pub(super) async fn run(step: &ActionStep<'_>, action: RobotAction) -> Result<Ac
         }
     };
     let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(&team));
-    result.warnings = warnings_about(&changes, "");
+    result.warnings = warnings_about(changes, "");
     // A deletion would also remove the rules that were there before.
     if action == RobotAction::Add && !change.has_other_rules {
-        result.undo = Some(PageAction::DeleteRobot { team, robot: robot.clone() }.form());
+        result.undo = Some(PageAction::DeleteRobot { team, robot }.form());
     }
-    let expires = change.robot.and_then(|robot| robot.tokens.last()?.expires_at());
-    result.token = change.token.map(|token| NewToken { robot, token, expires });
+    result.token = change.token;
     Ok(result)
 }
 
 impl RobotChange {
-    async fn of(step: &ActionStep<'_>, action: RobotAction, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
-        match action {
-            RobotAction::Add => Self::addition(step, documents).await,
-            RobotAction::RenewToken => Self::renewal(step, documents).await,
-            RobotAction::Delete => Self::deletion(step, documents).await,
+    async fn make(
+        step: &ActionStep<'_>,
+        action: RobotAction,
+        documents: &TeamDocuments<'_>,
+        is_dry_run: bool,
+    ) -> Result<Self, HttpError> {
+        if action == RobotAction::Add {
+            return Self::add(step, documents, is_dry_run).await;
         }
+        let (name, robot) = existing(step, documents).await?;
+        let earlier_tokens = robots::working_tokens(step.node, step.request, robot).await?;
+        if action == RobotAction::Delete {
+            let changes = documents.apply(Vec::new(), vec![name.clone()], is_dry_run).await?;
+            return Ok(Self { name, changes, token: None, earlier_tokens, kept_tokens: 0, has_other_rules: false });
+        }
+        let renewal = TokenRenewal { expires: Some(lifetime(step)?), revoke: step.field("earlier") == "end" };
+        Ok(Self { earlier_tokens, ..Self::with_token(step, name, TokenRequest::Renewal(renewal), is_dry_run).await? })
     }
 
-    async fn addition(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
+    async fn add(step: &ActionStep<'_>, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<Self, HttpError> {
         let name = robot_name(step.field("name"))?;
-        if read(documents, &name).await?.is_some() {
-            return Err(HttpError::conflict(format!(
-                "there is a robot named {} already: choose another name",
-                name.name()
-            )));
+        // A form that is sent twice is outdated, because the robot is newer than the plan.
+        read(documents, &name).await?;
+        let mut rules = Vec::new();
+        if adds_rule(step) {
+            rules.extend(RulesChange::adding(step, documents, Actor::Robot(name.name()).to_string()).await?.after);
         }
-        let rules = match step.field("may") {
-            "" | "none" => None,
-            _ => Some(RulesChange::adding(step, documents, Actor::Robot(name.name()).to_string()).await?),
-        };
-        let (token, stored) = new_token(step)?;
-        let robot = Robot::of_team(name.name().to_owned(), documents.team.name.clone(), vec![stored]);
+        let rules = documents.parse_changeable(rules).await?;
+        let robot =
+            NewRobot { team: Some(documents.team.name.clone()), groups: Vec::new(), expires: Some(lifetime(step)?) };
         let has_other_rules = is_member(documents, &name).await?;
         Ok(Self {
-            name,
-            robot: Some(robot),
-            token: Some(token),
-            earlier_tokens: 0,
-            kept_tokens: 0,
-            rules,
             has_other_rules,
+            ..Self::with_token(step, name, TokenRequest::NewRobot(robot, rules), is_dry_run).await?
         })
     }
 
-    async fn renewal(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
-        let (name, mut robot) = existing(step, documents).await?;
-        let earlier_tokens = working_tokens(step, &robot).await?;
-        let (token, stored) = new_token(step)?;
-        robot.add_token(stored, step.field("earlier") == "end");
-        let kept_tokens = working_tokens(step, &robot).await?.saturating_sub(1);
-        Ok(Self {
-            name,
-            robot: Some(robot),
-            token: Some(token),
-            earlier_tokens,
-            kept_tokens,
-            rules: None,
-            has_other_rules: false,
-        })
-    }
-
-    async fn deletion(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
-        let (name, robot) = existing(step, documents).await?;
-        let earlier_tokens = working_tokens(step, &robot).await?;
-        Ok(Self { name, robot: None, token: None, earlier_tokens, kept_tokens: 0, rules: None, has_other_rules: false })
-    }
-
-    async fn apply(&self, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<DocumentChanges, HttpError> {
-        let mut texts = Vec::new();
-        let mut deleted = Vec::new();
-        match &self.robot {
-            Some(robot) => texts.push(serde_saphyr::to_string(robot).map_err(|_| HttpError::internal())?),
-            None => deleted.push(self.name.clone()),
-        }
-        texts.extend(self.rules.as_ref().and_then(|rules| rules.after.clone()));
-        documents.apply(texts, deleted, is_dry_run).await
+    async fn with_token(
+        step: &ActionStep<'_>,
+        name: DocumentName,
+        wanted: TokenRequest,
+        is_dry_run: bool,
+    ) -> Result<Self, HttpError> {
+        let terms = Terms::since(step.seen, is_dry_run);
+        let IssuedRobotToken { token, expires, kept_tokens, result } =
+            Box::pin(robots::issue_token(step.node, step.request, &name, wanted, Some(terms))).await?;
+        let expires = expires.and_then(|time| since_epoch(&time).ok());
+        let token = Some(NewToken { robot: name.name().to_owned(), token, expires });
+        Ok(Self { name, changes: result, token, earlier_tokens: 0, kept_tokens, has_other_rules: false })
     }
 
     fn details(&self, team: &str) -> Markup {
-        let tokens = self.robot.as_ref().map(|robot| robot.tokens.as_slice()).unwrap_or_default();
         let earlier = match self.kept_tokens {
             0 => "All of them are revoked at once",
             kept if kept < self.earlier_tokens => "The current one keeps working, and the one before it is revoked",
@@ -250,9 +217,9 @@ impl RobotChange {
             dd { code { (self.name.name()) } }
             dt { "Team" }
             dd { (team) }
-            @if let Some(newest) = tokens.last() {
+            @if let Some(token) = &self.token {
                 dt { "The token expires" }
-                dd { @if let Some(end) = newest.expires_at() { (ui::moment(end)) } @else { "Never" } }
+                dd { @if let Some(end) = token.expires { (ui::moment(end)) } @else { "Never" } }
             }
             @if self.earlier_tokens > 0 {
                 dt { "Earlier tokens" }
@@ -296,24 +263,19 @@ async fn is_member(documents: &TeamDocuments<'_>, robot: &DocumentName) -> Resul
     .await
 }
 
-async fn working_tokens(step: &ActionStep<'_>, robot: &Robot) -> Result<usize, HttpError> {
-    let view = View::of(step.request)?;
-    let robot = robot.clone();
-    let now_ms = step.node.consensus.now_ms();
-    blocking_http(move || view.working_tokens(&robot, now_ms)).await
-}
-
 fn robot_name(text: &str) -> Result<DocumentName, HttpError> {
     check_name(text).map_err(|reason| invalid(format!("the name of a robot is not valid: {reason}")))?;
     Ok(DocumentName::new(DocumentKind::Robot, text)?)
 }
 
-/// A token that expires as the field `days` says, and what is stored of it.
-fn new_token(step: &ActionStep<'_>) -> Result<(String, RobotToken), HttpError> {
-    let lifetime = match step.field("days").parse::<u64>() {
-        Ok(days @ 1..=DAYS_MAX) => Some(Duration::from_millis(days * DAY_MS)),
-        _ if step.field("days") == "never" => None,
-        _ => return Err(invalid("choose when the token expires")),
-    };
-    Ok(robots::new_token(lifetime, Duration::from_millis(step.node.consensus.now_ms())))
+fn adds_rule(step: &ActionStep<'_>) -> bool {
+    !matches!(step.field("may"), "" | "none")
+}
+
+/// The field `days`, as the API takes it.
+fn lifetime(step: &ActionStep<'_>) -> Result<String, HttpError> {
+    let text =
+        step.field("days").parse::<u64>().map_or_else(|_| step.field("days").to_owned(), |days| format!("{days}d"));
+    TokenLifetime::parse(&text).map_err(|_| invalid("choose when the token expires"))?;
+    Ok(text)
 }

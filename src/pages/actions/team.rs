@@ -8,8 +8,8 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use super::step::{ActionStep, invalid};
 use crate::api::documents::{DocumentChanges, DocumentResult, Terms, editing};
 use crate::documents::access::Permission;
-use crate::documents::parse_stored;
 use crate::documents::teams::Team;
+use crate::documents::{Document, parse_stored};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::registry::view::View;
 
@@ -66,6 +66,18 @@ impl<'a> TeamDocuments<'a> {
         deleted: Vec<DocumentName>,
         is_dry_run: bool,
     ) -> Result<DocumentChanges, HttpError> {
+        let put = self.parse_changeable(texts).await?;
+        deleted.iter().try_for_each(|name| self.check_changeable(name))?;
+        let terms = Terms::since(self.step.seen, is_dry_run);
+        let changes = editing::apply(self.step.node, self.step.request, put, deleted, terms).await?;
+        if changes.changes.iter().all(|change| change.result == DocumentResult::Skipped) {
+            return Err(HttpError::conflict(warnings_about(&changes, "").join("; ")));
+        }
+        Ok(changes)
+    }
+
+    /// Parses the next versions of documents, and checks that they can be changed here.
+    pub(super) async fn parse_changeable(&self, texts: Vec<String>) -> Result<Vec<Document>, HttpError> {
         let parse = move || {
             let mut documents = Vec::new();
             for text in texts {
@@ -73,17 +85,9 @@ impl<'a> TeamDocuments<'a> {
             }
             Ok::<_, HttpError>(documents)
         };
-        let put = blocking_http(parse).await?;
-        for name in put.iter().map(|document| &document.name).chain(&deleted) {
-            self.check_changeable(name)?;
-        }
-        let terms = Terms::since(self.step.seen, is_dry_run);
-        let changes = editing::apply(self.step.node, self.step.request, put, deleted, terms).await?;
-        // Otherwise, the page could show a token that was not stored.
-        if changes.changes.iter().all(|change| change.result == DocumentResult::Skipped) {
-            return Err(HttpError::conflict(warnings_about(&changes, "").join("; ")));
-        }
-        Ok(changes)
+        let documents = blocking_http(parse).await?;
+        documents.iter().try_for_each(|document| self.check_changeable(&document.name))?;
+        Ok(documents)
     }
 }
 

@@ -9,6 +9,7 @@ mod listed_texts;
 mod owners;
 mod previews;
 mod records;
+mod robots;
 mod self_service;
 mod sign_on;
 mod visitor;
@@ -141,6 +142,8 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE", "/api/v1/documents/{kind}/{name}", "admin"),
     ("GET", "/api/v1/documents/{kind}/{name}/history", "audit"),
     ("POST", "/api/v1/documents/{kind}/{name}/rollback", "admin"),
+    ("POST", "/api/v1/robots/{name}", "admin"),
+    ("POST", "/api/v1/robots/{name}/tokens", "admin"),
     ("GET", "/api/v1/repositories/{repository}/tags/{tag}/history", "pull"),
     ("POST", "/api/v1/repositories/{repository}/tags/{tag}/rollback", "manage"),
     ("POST", "/api/v1/transactions", "push"),
@@ -157,6 +160,8 @@ const FOR_OWNERS: &[&str] = &[
     "/api/v1/documents/{kind}/{name}",
     "/api/v1/documents/{kind}/{name}/history",
     "/api/v1/documents/{kind}/{name}/rollback",
+    "/api/v1/robots/{name}",
+    "/api/v1/robots/{name}/tokens",
     "/api/v1/retention/plan",
     "/api/v1/retention/preview",
     "/api/v1/running",

@@ -307,16 +307,25 @@ fn sites_are_upgraded_one_after_the_other_in_either_order() -> Result<()> {
         })
         .await
     };
+    // Only the previous release's CLI creates robots at the nodes of both releases.
+    let add_robot = async |site: &Cluster, name: &str| {
+        let mut cli = tokio::process::Command::new(tools::previous_release()?);
+        let output = cli.args(["robot", "add", name, "--url", &site.node(0).url]).output().await?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    };
     for is_source_first in [true, false] {
         on_cluster_with(former.clone(), async |a| {
             let b = &Cluster::start(former.clone()).await?;
-            add(a, &["robot", "add", "ci"]).await?;
+            let (is_done, said) = command(a, &["robot", "add", "ci"]).await?;
+            ensure!(!is_done && said.contains("upgrade the nodes first"), "{said}");
+            add_robot(a, "ci").await?;
             pair(a, b, "accounts: true").await?;
             let (first, second) = if is_source_first { (a, b) } else { (b, a) };
             upgrade(first).await?;
             for (leader, next, robot) in [(a, b, "one"), (b, a, "two")] {
                 let (_, pushed) = push_small(leader, APP, "v1").await?;
-                add(leader, &["robot", "add", robot]).await?;
+                add_robot(leader, robot).await?;
                 succeeds(leader, &["follow", "hand-over"]).await?;
                 next.client().verify(&pushed).await?;
                 next.client().get(&format!("/api/v1/documents/robot/{robot}")).await?.expect(&[200])?;

@@ -20,7 +20,8 @@ pub(super) async fn apply(client: &Client, mut documents: Vec<String>) -> anyhow
     documents.push(include_str!("teams.yaml").to_owned());
     for (name, team) in ROBOTS {
         let (_token, sha256) = new_robot_token();
-        let robot = Robot::of_team(name.to_owned(), team.to_owned(), vec![RobotToken { sha256, expires: None }]);
+        let robot =
+            Robot::new(name.to_owned(), Some(team.to_owned()), Vec::new(), vec![RobotToken { sha256, expires: None }]);
         documents.push(serde_saphyr::to_string(&robot)?);
     }
     let body = documents.join("---\n").into();
