@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use reqwest::Method;
 
+use super::console::Terminal;
 use super::data_dir::AtNextStart;
 use super::node::Decommission;
 use super::options::{Consent, NoQuestion, Query};
@@ -20,6 +21,7 @@ use crate::node::cluster::recovery::StartRequest;
 use crate::process::problems::{Problem, ProblemKind};
 use crate::terminal::confirm;
 use crate::terminal::output::{complain, say};
+use crate::tools::backup::warn_of_abandoning;
 
 /// How long a pod may take to start or end, and how often to check.
 const CHANGE_MAX: Duration = Duration::from_secs(300);
@@ -89,9 +91,7 @@ impl Cluster {
         match self {
             Self::Status(status) => return status.run(),
             Self::Resize(resize) => api::run(resize.run())?,
-            Self::AbandonRestore { node, consent } => {
-                api::run(crate::tools::backup::abandon_restore(&node, consent.yes))?
-            }
+            Self::AbandonRestore { node, consent } => api::run(abandon_restore(&node, consent))?,
             Self::MarkGap { node } => {
                 api::run(node.send(Method::POST, "/api/v1/restore/gap", |request| request))?;
                 say("The audit log now has a gap that ends at this moment.");
@@ -106,6 +106,18 @@ impl Cluster {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+async fn abandon_restore(node: &Node, consent: Consent) -> anyhow::Result<()> {
+    warn_of_abandoning(node, &Terminal).await?;
+    if !consent.yes {
+        confirm::require("Give up the restore?", "Nothing was changed").await?;
+    }
+    node.send(Method::DELETE, "/api/v1/restore", |request| request).await?;
+    say(
+        "The restore was abandoned. Until `flotilla import --restore` completes it, write backups to another directory.",
+    );
+    Ok(())
 }
 
 async fn complete_upgrade(node: &Node, consent: Consent) -> anyhow::Result<()> {

@@ -1,13 +1,19 @@
-//! The arguments of `flotilla export` and its subcommands.
+//! The arguments and results of `flotilla export` and its subcommands.
 
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use serde_json::json;
 
+use super::console::Terminal;
 use super::options::{Format, NoQuestion};
 use crate::client::api::{self, Node};
 use crate::terminal::input;
-use crate::tools::backup::{self, Export};
+use crate::terminal::output::{complain, counted, say, say_empty, table};
+use crate::tools::backup::{self, Export, Exported, ListedExport, ListedExports, Verification};
+
+/// How many missing blobs are named.
+const NAMED_MAX: usize = 20;
 
 /// Back up all images at one revision to a directory or an S3 bucket, for disaster recovery
 ///
@@ -131,23 +137,113 @@ impl ExportArguments {
             repository: self.repository,
             everything: self.everything,
             keep: self.keep,
-            json: self.format.is_json(),
             node: self.node,
+            console: &Terminal,
         };
-        api::run(export.run())
+        show_export(api::run(export.run())?, self.format)
     }
 }
 
 impl ExportCommand {
     async fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::List(list) => backup::print_exports(&list.archive, list.format.is_json()).await?,
+            Self::List(list) => list.run().await?,
             Self::Prune(Prune { archive, keep, delete_branch, dry_run, format, .. }) => {
-                format
-                    .report(&backup::prune_at(&archive, delete_branch.as_deref(), keep.unwrap_or(0), dry_run).await?)?;
+                let branch = delete_branch.as_deref();
+                format.report(&backup::prune_at(&archive, branch, keep.unwrap_or(0), dry_run, &Terminal).await?)?;
             }
-            Self::Verify(verify) => return backup::verify(&verify.archive, verify.format.is_json()).await,
+            Self::Verify(verify) => return verify.run().await,
         }
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Prints the result of an export. An incomplete one makes the exit status 3.
+fn show_export(exported: Exported, format: Format) -> anyhow::Result<ExitCode> {
+    let Exported { revision, blobs, written_bytes, lost, pruned, is_stale, has_withheld } = exported;
+    format.report(&json!({
+        "revision": revision,
+        "blobs": blobs,
+        "written_bytes": written_bytes,
+        "lost": lost,
+        "pruned": pruned,
+        "stale": is_stale,
+    }))?;
+    if is_stale {
+        complain("the node has no quorum, so this export may lack the newest changes: name other nodes with --url");
+    }
+    if lost > 0 {
+        complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
+    }
+    // The chart's job relies on this status: it does not retry such an export.
+    Ok(input::success_if_complete(!is_stale && lost == 0 && !has_withheld))
+}
+
+impl ListExports {
+    async fn run(self) -> anyhow::Result<()> {
+        let (listed, archive) = backup::list_exports(&self.archive).await?;
+        if listed.exports.is_empty() {
+            let reason = format!("{archive} has no exports: name exactly the place that `flotilla export` was given");
+            return say_empty(&listed, self.format.is_json(), reason);
+        }
+        self.format.show(&listed, |ListedExports { exports }| {
+            let of_branch = |branch: &[ListedExport]| {
+                let mut table = table(["time", "revision", "repositories", "tags", "everything", "lost blobs"]);
+                table.add_rows(branch.iter().map(row));
+                match branch.first() {
+                    Some(first) if branch.len() < exports.len() => {
+                        format!("Branch {}\n{}", first.branch, table.trim_fmt())
+                    }
+                    _ => table.trim_fmt(),
+                }
+            };
+            Vec::from_iter(exports.chunk_by(|one, other| one.branch == other.branch).map(of_branch)).join("\n\n")
+        })
+    }
+}
+
+fn row(export: &ListedExport) -> [String; 6] {
+    [
+        export.time.clone(),
+        export.revision.to_string(),
+        export.repositories.clone(),
+        export.tags.to_string(),
+        if export.everything { "yes" } else { "no" }.to_owned(),
+        export.lost.map_or("?".to_owned(), |lost| lost.to_string()),
+    ]
+}
+
+impl Verify {
+    async fn run(self) -> anyhow::Result<ExitCode> {
+        let Verification { archive, blobs, damaged, missing, unreadable, bad_indexes, doubtful } =
+            backup::verify(&self.archive, &Terminal).await?;
+        self.format.report(&json!({
+            "blobs": blobs,
+            "damaged": damaged,
+            "missing": missing,
+            "unreadable": unreadable,
+            "bad_indexes": bad_indexes,
+        }))?;
+        say(format_args!("Read {}; {} damaged, {} missing.", counted(blobs, "blob"), damaged.len(), missing.len()));
+        missing.iter().take(NAMED_MAX).for_each(|digest| complain(format_args!("{archive} lacks {digest}")));
+        if !missing.is_empty() {
+            complain(format_args!("{archive} is incomplete: export again, while the registry still has these images"));
+        }
+        if !doubtful.is_empty() {
+            complain(format_args!(
+                "warning: exports of releases before 0.13 lack blobs of {}. A cache only has the blobs that were pulled, but \
+                 these exports do not record which:",
+                counted(doubtful.len(), "image")
+            ));
+            doubtful.iter().take(NAMED_MAX).for_each(|(name, digest)| complain(format_args!("{name}@{digest}")));
+        }
+        if !unreadable.is_empty() {
+            let blobs = counted(unreadable.len(), "blob");
+            complain(format_args!(
+                "{blobs} could not be read: run this again. If it still fails, move them out of the archive, and export again"
+            ));
+        }
+        let is_intact = damaged.is_empty() && missing.is_empty() && unreadable.is_empty() && bad_indexes.is_empty();
+        Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }

@@ -1,15 +1,19 @@
-//! The arguments of `flotilla import`.
+//! The arguments and the result of `flotilla import`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use futures::future::LocalBoxFuture;
+
+use super::console::Terminal;
 use super::image_names;
 use super::options::{Consent, Format};
 use crate::client::api::{self, Node};
 use crate::documents::image_reference::without_scheme;
 use crate::registry::image::ImageName;
-use crate::terminal::input;
-use crate::tools::backup::Import;
+use crate::terminal::output::{complain, counted};
+use crate::terminal::{confirm, input};
+use crate::tools::backup::{Import, Imported};
 
 /// Restore a backup for disaster recovery, or push the images of an OCI image layout or another registry.
 ///
@@ -134,13 +138,41 @@ impl ImportArguments {
                     .collect::<Result<_, _>>()?,
                 revive_secrets: self.revive_secrets,
                 dry_run: self.dry_run,
-                is_confirmed: self.consent.yes,
-                json: self.format.is_json(),
+                confirm: if self.consent.yes { None } else { Some(ask) },
                 node: self.node,
+                console: &Terminal,
             };
-            import.run().await
+            show(&import.run().await?, self.dry_run, self.format)
         })
     }
+}
+
+fn ask() -> LocalBoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(confirm::require("Import anyway?", "Nothing was imported"))
+}
+
+/// Prints the result of an import. Conflicts and missing content make the exit status 1.
+fn show(imported: &Imported, dry_run: bool, format: Format) -> anyhow::Result<ExitCode> {
+    let Imported { manifests, changed_tags, conflicts, replaced_documents, is_complete } = imported;
+    conflicts.iter().for_each(complain);
+    if !conflicts.is_empty() {
+        let were_not = match conflicts.len() {
+            _ if dry_run => "would not be",
+            1 => "was not",
+            _ => "were not",
+        };
+        let conflicts = counted(conflicts.len(), "tag");
+        complain(format_args!("{conflicts} {were_not} changed. Use --overwrite to change such tags"));
+    }
+    format.report(&serde_json::json!({
+        "manifests": manifests,
+        "changed_tags": changed_tags,
+        "conflicts": conflicts,
+        "replaced_documents": replaced_documents,
+        "complete": is_complete,
+        "dry_run": dry_run,
+    }))?;
+    Ok(if conflicts.is_empty() && *is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn source(text: &str) -> Result<String, &'static str> {

@@ -13,6 +13,7 @@ mod block;
 mod check_config;
 mod cluster;
 mod completions;
+mod console;
 mod credential_provider;
 mod data_dir;
 mod dev;

@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
+pub(crate) use crate::values::text::counted;
 use crate::values::url::without_logins;
 use crate::values::{escape, timestamp};
 
@@ -54,11 +55,6 @@ impl StatusLine {
 /// From now on, standard output only gets JSON. All text for people goes to standard error.
 pub(crate) fn reserve_for_json() {
     IS_JSON.store(true, Ordering::Relaxed);
-}
-
-/// Returns `1 manifest` or `2 manifests`.
-pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -> String {
-    format!("{count} {what}{}", if count == N::from(1) { "" } else { "s" })
 }
 
 /// A time in RFC 3339 format as tables show it: in UTC and to the second, so that it is one word and options accept it. Any other

@@ -1,5 +1,6 @@
 //! Texts, in the encodings that editors and shells write, and what they put around a value.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -73,6 +74,11 @@ pub(super) fn is_blank(letter: char) -> bool {
 /// The [`bare`] elements of a list with commas, without empty ones.
 pub(crate) fn list(text: &str) -> Vec<&str> {
     bare(text).split(',').map(bare).filter(|element| !element.is_empty()).collect()
+}
+
+/// Returns `1 manifest` or `2 manifests`.
+pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -> String {
+    format!("{count} {what}{}", if count == N::from(1) { "" } else { "s" })
 }
 
 /// The first of some items, separated by commas, as in `a, b and 3 more`.

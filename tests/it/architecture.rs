@@ -207,6 +207,15 @@ fn tools_and_their_client_define_no_arguments() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn export_and_import_neither_print_nor_ask() -> Result<()> {
+    for (module, code) in modules("src")? {
+        let name = module.join("/");
+        ensure!(!name.starts_with("tools/backup") || !code.contains("terminal::"), "src/{name} must use its `Console`");
+    }
+    Ok(())
+}
+
 /// The test for circles lets a module use what its own folder defines. These modules lie below the rest of their folder.
 #[test]
 fn some_modules_do_not_use_their_own_folder() -> Result<()> {

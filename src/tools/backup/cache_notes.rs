@@ -10,11 +10,11 @@ use flotilla_storage::{Algorithm, Digest};
 use futures::{future, stream};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
+use super::console::Console;
 use super::layout::{BLOB, CACHE_NOTES, Descriptor, Destination, FETCHED, INDEX, Index};
 use super::store::Archive;
 use crate::api::cache_notes::{CacheNotesPage, NOTES_MAX};
 use crate::client::api::{self, Failure, Node};
-use crate::terminal::output::complain;
 
 const PATH: &str = "/api/v1/cache-notes";
 
@@ -97,7 +97,7 @@ pub(super) fn for_import(
 }
 
 /// The notes of an export. If they are damaged, all cached repositories count as private.
-pub(super) async fn read(archive: &Archive, index: &Index) -> anyhow::Result<CacheNotes> {
+pub(super) async fn read(archive: &Archive, index: &Index, console: &dyn Console) -> anyhow::Result<CacheNotes> {
     let Some(entry) = index.manifests.iter().find(|entry| entry.annotations.contains_key(CACHE_NOTES)) else {
         return Ok(CacheNotes::default());
     };
@@ -108,7 +108,7 @@ pub(super) async fn read(archive: &Archive, index: &Index) -> anyhow::Result<Cac
     };
     // An archive that is away is not damaged.
     archive.has(INDEX).await?;
-    complain(format_args!("warning: cached images count as private until their upstreams say otherwise: {damage:#}"));
+    console.warn(&format!("warning: cached images count as private until their upstreams say otherwise: {damage:#}"));
     let fetched = index.manifests.iter().filter(|entry| entry.annotations.contains_key(FETCHED));
     let private = fetched.filter_map(|entry| Some((entry.repository()?, UpstreamVisibility::assumed_private())));
     Ok(CacheNotes { visibilities: private.collect(), sightings: Vec::new() })

@@ -4,7 +4,6 @@ mod blobs;
 mod images;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
@@ -16,12 +15,13 @@ use futures::{future, stream};
 use reqwest::{Method, StatusCode};
 
 use super::catalog::{Catalog, file_name};
+use super::console::Console;
 use super::layout::{
     ANCESTORS, BLOB, BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, BRANCH, CLUSTER, CREATED, DOCUMENTS, Descriptor, ELSEWHERE,
     ENDED, EVERYTHING, INDEX, Index, LOST, LOST_MANIFESTS, MARK, OCI_INDEX, PART, REVISION, ROLES, STALE,
 };
 use super::lineage::{self, Branch};
-use super::prune::prune;
+use super::prune::{Pruned, prune};
 use super::store::Archive;
 use super::summary::{self, Contents, Outline};
 use crate::api::blocks::BlockedTags;
@@ -32,8 +32,7 @@ use crate::client::documents;
 use crate::documents::block::Block;
 use crate::documents::revocations::NO_REVOCATIONS;
 use crate::second_site::saved::SiteRoles;
-use crate::terminal::input::success_if_complete;
-use crate::terminal::output::{complain, counted, say, say_json};
+use crate::values::text::counted;
 use crate::values::timestamp::{now, rfc3339};
 use images::{ALL, Listing, ManifestTarget, is_stored};
 
@@ -47,8 +46,22 @@ pub(crate) struct Export {
     pub(crate) repository: String,
     pub(crate) everything: bool,
     pub(crate) keep: Option<u32>,
-    pub(crate) json: bool,
     pub(crate) node: Node,
+    pub(crate) console: &'static dyn Console,
+}
+
+/// The result of an export.
+pub(crate) struct Exported {
+    pub(crate) revision: u64,
+    pub(crate) blobs: usize,
+    pub(crate) written_bytes: u64,
+    /// How many blobs and manifests could not be read.
+    pub(crate) lost: usize,
+    pub(crate) pruned: Option<Pruned>,
+    /// Whether it comes from a node without a quorum.
+    pub(crate) is_stale: bool,
+    /// Whether blocked images were left out.
+    pub(crate) has_withheld: bool,
 }
 
 /// The newest export that an archive has.
@@ -72,8 +85,7 @@ struct UnindexedExport {
 }
 
 impl Export {
-    /// Exports, and prints the result. An incomplete export makes the exit status 3.
-    pub(crate) async fn run(&self) -> anyhow::Result<ExitCode> {
+    pub(crate) async fn run(&self) -> anyhow::Result<Exported> {
         if self.everything {
             // The hashes of passwords are for nobody else.
             rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -83,7 +95,7 @@ impl Export {
         summary::load_heads(&archive, true).await?;
         let catalog = Catalog::of(&archive).await?;
         check_catalog(&archive, &catalog)?;
-        let branch = Branch::of(&self.node, &cluster, &archive, &catalog).await?;
+        let branch = Branch::of(&self.node, &cluster, &archive, &catalog, self.console).await?;
         let previous = self.previous(&archive, &catalog, &branch).await?;
         archive.put_bytes("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#.into()).await?;
         let earlier = match self.since {
@@ -93,7 +105,9 @@ impl Export {
         for _ in 0..ATTEMPTS {
             match self.write(&archive, &previous, earlier.as_ref()).await? {
                 Some(written) => return self.finish(&archive, written, earlier, &cluster, &branch).await,
-                None => complain("some images were deleted during the export; continuing with a later revision"),
+                None => {
+                    self.console.warn("some images were deleted during the export; continuing with a later revision")
+                }
             }
         }
         bail!("images kept being deleted during the export: run it again when fewer images are being deleted")
@@ -143,7 +157,7 @@ impl Export {
     ) -> anyhow::Result<Option<UnindexedExport>> {
         let elsewhere: HashSet<(Digest, u64)> = earlier.into_iter().flat_map(Listing::contents).collect();
         let known = archive.blobs().await?;
-        let target = ManifestTarget { archive, known: &known, elsewhere: earlier };
+        let target = ManifestTarget { archive, known: &known, elsewhere: earlier, console: self.console };
         // Before the images, so that a restored site never claims a later lead than that of its content.
         let roles = match self.everything {
             true => super::roles::fetch(&self.node).await.context("cannot read the roles of the follow documents")?,
@@ -158,14 +172,16 @@ impl Export {
         }
         // Only administrators can export everything.
         if !self.everything {
-            warn_of_unseen(previous, &listing);
+            warn_of_unseen(previous, &listing, self.console);
         }
         let mark = lineage::ask_for_backup(&self.node).await?.mark;
         let is_needed = |blob: (Digest, u64)| !is_stored(&known, blob) && !elsewhere.contains(&blob);
         let needed: Vec<_> = listing.blobs.iter().filter(|(digest, (_, size))| is_needed((**digest, *size))).collect();
         drop(known);
         let needed_bytes = needed.iter().map(|(_, (_, size))| size).sum();
-        let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes).await? else { return Ok(None) };
+        let Some(lost_blobs) = blobs::copy(&self.node, archive, needed, needed_bytes, self.console).await? else {
+            return Ok(None);
+        };
         let notes = super::cache_notes::export(&self.node, archive, &listing.repositories(), self.everything).await?;
         listing.others.extend(notes);
         if self.everything {
@@ -224,7 +240,7 @@ impl Export {
         let Some(Descriptor { annotations, .. }) = entry.as_mut() else { return Ok(entry) };
         // A backup without them is better than none.
         let BlockedTags { mut blocks } = self.blocked_tags().await.unwrap_or_else(|error| {
-            complain(format_args!("warning: the tags that have named blocked images are left out: {error:#}"));
+            self.console.warn(&format!("warning: the tags that have named blocked images are left out: {error:#}"));
             BlockedTags::default()
         });
         let wanted = glob(&self.repository).context("invalid --repository")?;
@@ -271,7 +287,7 @@ impl Export {
         earlier: Option<Listing>,
         cluster: &str,
         branch: &Branch,
-    ) -> anyhow::Result<ExitCode> {
+    ) -> anyhow::Result<Exported> {
         let mut origin = BTreeMap::from([
             (CLUSTER.to_owned(), cluster.to_owned()),
             (BRANCH.to_owned(), branch.name.clone()),
@@ -293,33 +309,18 @@ impl Export {
             put_index(archive, earlier, ELSEWHERE, origin.clone(), 0).await?;
         }
         let written = put_index(archive, listing, &self.repository, origin, lost).await?;
-        say(format_args!(
+        self.console.say(&format!(
             "Exported revision {revision} with {}; wrote {}.",
             counted(blobs, "blob"),
             ByteSize(size_bytes)
         ));
         let pruned = match self.keep {
-            Some(keep) if !is_stale => Some(prune(archive, Some(&branch.name), keep, false, Some(&written)).await?),
+            Some(keep) if !is_stale => {
+                Some(prune(archive, Some(&branch.name), keep, false, Some(&written), self.console).await?)
+            }
             _ => None,
         };
-        if self.json {
-            say_json(&serde_json::json!({
-                "revision": revision,
-                "blobs": blobs,
-                "written_bytes": size_bytes,
-                "lost": lost,
-                "pruned": pruned,
-                "stale": is_stale,
-            }))?;
-        }
-        if is_stale {
-            complain("the node has no quorum, so this export may lack the newest changes: name other nodes with --url");
-        }
-        if lost > 0 {
-            complain(format_args!("{} could not be read, so some images are incomplete", counted(lost, "blob")));
-        }
-        // The chart's job relies on this status: it does not retry such an export.
-        Ok(success_if_complete(!is_stale && lost == 0 && !has_withheld))
+        Ok(Exported { revision, blobs, written_bytes: size_bytes, lost, pruned, is_stale, has_withheld })
     }
 }
 
@@ -409,10 +410,10 @@ fn check_catalog(archive: &Archive, catalog: &Catalog) -> anyhow::Result<()> {
 }
 
 /// Names the repositories that a user with limited rights no longer sees, because nothing else would reveal a lost right.
-fn warn_of_unseen(previous: &Previous, listing: &Listing) {
+fn warn_of_unseen(previous: &Previous, listing: &Listing, console: &dyn Console) {
     let unseen = &previous.repositories - &listing.repositories();
     if let Some(first) = unseen.first() {
-        complain(format_args!(
+        console.warn(&format!(
             "warning: this export lacks {} of the repositories of the one before, such as {first}. Unless they were deleted, \
              this account may no longer pull them",
             unseen.len()

@@ -21,7 +21,6 @@ mod tags;
 mod window;
 
 use std::mem::take;
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
@@ -37,9 +36,6 @@ use super::lineage;
 use super::missing::Missing;
 use crate::api::restore::{ClusterLineage, RestoreStatus};
 use crate::api::retention::RetentionPlan;
-use crate::client::api::Node;
-use crate::terminal::output::{complain, counted, say, say_json};
-use crate::terminal::{deletions, output};
 use opening::ImportPlan;
 use present::Present;
 use provider::Provider;
@@ -47,7 +43,7 @@ use source::{ImportSource, name_of};
 use tags::Changed;
 
 pub(crate) use options::Import;
-pub(crate) use restore::abandon_restore;
+pub(crate) use restore::warn_of_abandoning;
 
 /// How often the repositories that are finished get their tags.
 const TAGGING_EVERY: Duration = Duration::from_secs(5);
@@ -55,35 +51,32 @@ const TAGGING_EVERY: Duration = Duration::from_secs(5);
 /// Tagging lists the registry. In a large one, the pause is this many times as long as that took.
 const TAGGING_PAUSE_FACTOR: u32 = 10;
 
+/// The result of an import.
+pub(crate) struct Imported {
+    pub(crate) manifests: usize,
+    pub(crate) changed_tags: usize,
+    /// The reason for each tag that was not changed.
+    pub(crate) conflicts: Vec<String>,
+    pub(crate) replaced_documents: Vec<String>,
+    /// Whether all content was copied.
+    pub(crate) is_complete: bool,
+}
+
 impl Import {
-    /// Imports, and prints the result. Conflicts and missing content make the exit status 1.
-    pub(crate) async fn run(mut self) -> anyhow::Result<ExitCode> {
+    /// Imports. Reports what could not be copied, even if the import fails.
+    pub(crate) async fn run(mut self) -> anyhow::Result<Imported> {
         self.everything |= self.must_restore();
         let missing = Missing::default();
         let done = self.import_all(&missing).await;
-        missing.print();
+        missing.report(self.console);
         let (manifests, Changed { count, conflicts, replaced }) = done?;
-        conflicts.iter().for_each(complain);
-        if !conflicts.is_empty() {
-            let were_not = match conflicts.len() {
-                _ if self.dry_run => "would not be",
-                1 => "was not",
-                _ => "were not",
-            };
-            let conflicts = counted(conflicts.len(), "tag");
-            complain(format_args!("{conflicts} {were_not} changed. Use --overwrite to change such tags"));
-        }
-        if self.json {
-            say_json(&serde_json::json!({
-                "manifests": manifests,
-                "changed_tags": count,
-                "conflicts": conflicts,
-                "replaced_documents": replaced,
-                "complete": missing.is_empty(),
-                "dry_run": self.dry_run,
-            }))?;
-        }
-        Ok(if conflicts.is_empty() && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(Imported {
+            manifests,
+            changed_tags: count,
+            conflicts,
+            replaced_documents: replaced,
+            is_complete: missing.is_empty(),
+        })
     }
 
     /// Returns how many manifests were imported, and what became of the tags.
@@ -93,7 +86,7 @@ impl Import {
             return self.carry_out(self.open_registry(missing)?, None).await;
         }
         if self.if_awaited && !self.is_awaited().await? {
-            say("The registry is not waiting for a restore, so nothing was imported.");
+            self.console.say("The registry is not waiting for a restore, so nothing was imported.");
             return Ok(Default::default());
         }
         let archive = self.open_archive()?;
@@ -181,7 +174,7 @@ impl Import {
         };
         source.blobs.holders = take(&mut registry.holders);
         if self.everything && !documents.has_all() && source.annotation(EVERYTHING).is_none() {
-            complain(format_args!("{provider} has no users, access rules, policies or settings"));
+            self.console.warn(&format!("{provider} has no users, access rules, policies or settings"));
         }
         ensure!(
             !images.is_empty() || !source.missing.is_empty() || self.repository == "**",
@@ -190,7 +183,7 @@ impl Import {
         );
         for first in &self.first {
             if !images.iter().any(|(to, _)| first.is_match(to.repository.as_str())) {
-                complain(format_args!("warning: --first {} matches no repository of this import", first.as_str()));
+                self.console.warn(&format!("warning: --first {} matches no repository of this import", first.as_str()));
             }
         }
         let wanted = glob(&self.repository)?;
@@ -214,12 +207,14 @@ impl Import {
         source.progress.end();
         self.tell_result(&source, registry, &changed);
         if !self.dry_run && (changed.count > 0 || !registry.imported.lock().is_empty()) {
-            name_deletions(&self.node).await;
+            self.warn_of_deletions().await;
         }
         if self.everything {
             self.apply_documents(&source, documents).await?;
         } else if documents.has_all() {
-            say("The archive also contains users, access rules, policies and settings. Apply them with --everything.");
+            self.console.say(
+                "The archive also contains users, access rules, policies and settings. Apply them with --everything.",
+            );
         }
         Ok(changed)
     }
@@ -275,23 +270,15 @@ impl Import {
         let present = self.add_dates(other, registry, &mut images).await?;
         self.change_tags(source, registry, images, present).await
     }
-}
 
-/// Names what the rules in force will delete, after an import.
-async fn name_deletions(node: &Node) {
-    match node.get::<RetentionPlan>("/api/v1/retention/plan").await {
-        Ok((RetentionPlan { total: 0, untagged_total: 0, .. }, _)) => {}
-        Ok((found, _)) => {
-            let untagged = counted(found.untagged_total, "image");
-            complain(format_args!(
-                "warning: the active rules will delete {}, and {untagged} without a tag",
-                counted(found.total, "tag")
-            ));
-            let listed = if found.total > 0 { deletions::plan(&found) } else { deletions::rest(&found) };
-            listed.trim_start_matches('\n').lines().for_each(output::progress);
+    /// Names what the rules in force will delete, after an import.
+    async fn warn_of_deletions(&self) {
+        match self.node.get::<RetentionPlan>("/api/v1/retention/plan").await {
+            Ok((RetentionPlan { total: 0, untagged_total: 0, .. }, _)) => {}
+            Ok((plan, _)) => self.console.warn_of_deletions(&plan),
+            Err(error) => self.console.warn(&format!(
+                "note: cannot tell what retention will delete, so check `flotilla retention plan`: {error:#}"
+            )),
         }
-        Err(error) => complain(format_args!(
-            "note: cannot tell what retention will delete, so check `flotilla retention plan`: {error:#}"
-        )),
     }
 }

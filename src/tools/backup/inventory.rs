@@ -20,7 +20,7 @@ use crate::registry::oci::manifest_document::{ManifestDocument, ManifestSource};
 use crate::trust::signatures::formats::config_of_signature;
 
 /// A manifest of a repository.
-pub(super) type ImageKey = (RepositoryName, Digest);
+pub(crate) type ImageKey = (RepositoryName, Digest);
 
 /// A manifest, and what else is needed to tell gaps from losses.
 pub(super) struct Parts {

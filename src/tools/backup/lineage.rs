@@ -10,6 +10,7 @@ use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 
 use super::catalog::{Catalog, ExportSummary};
+use super::console::Console;
 use super::layout::{CLUSTER, CREATED, MARK, PART, time_ms};
 use super::listing::list_images;
 use super::store::Archive;
@@ -17,7 +18,6 @@ use crate::api::images::{ListedContent, TagOfImage};
 use crate::api::restore::ClusterLineage;
 use crate::api::tags::{TagHistory, TagVersion};
 use crate::client::api::{self, Failure, Node};
-use crate::terminal::output::complain;
 
 /// Where the next export belongs.
 pub(super) struct Branch {
@@ -98,7 +98,13 @@ impl Branch {
     ///
     /// # Errors
     /// The archive belongs to an unrelated cluster.
-    pub(super) async fn of(node: &Node, cluster: &str, archive: &Archive, catalog: &Catalog) -> anyhow::Result<Self> {
+    pub(super) async fn of(
+        node: &Node,
+        cluster: &str,
+        archive: &Archive,
+        catalog: &Catalog,
+        console: &dyn Console,
+    ) -> anyhow::Result<Self> {
         let ClusterLineage { restored_from, is_incomplete, .. } = ask_for_backup(node).await?;
         let parent = catalog.newest(|id| Some(id) == restored_from.as_ref()).pop();
         let mut ancestors = parent.map(ExportSummary::ancestors).unwrap_or_default();
@@ -107,7 +113,7 @@ impl Branch {
             let revision = if is_incomplete { 0 } else { id.revision };
             ancestors.insert(BackupId { revision, ..id.clone() });
             if is_incomplete {
-                complain(format_args!(
+                console.warn(&format!(
                     "warning: only the branch {} has what the last restore has left out. Until `flotilla import --restore` \
                      completes that, the history stays forked",
                     id.branch
@@ -153,7 +159,7 @@ impl Branch {
             }
         }
         if let Some(ExportSummary { id, .. }) = forgotten.filter(|export| !ancestors.contains(&export.id)) {
-            complain(format_args!(
+            console.warn(&format!(
                 "warning: this cluster has gone back in time: it lacks changes that its export of revision {} has. Those exports \
                  stay, and `flotilla import --restore --branch={} {}` brings their images back",
                 id.revision,

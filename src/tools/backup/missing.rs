@@ -8,8 +8,9 @@ use anyhow::anyhow;
 use flotilla_storage::Digest;
 use parking_lot::Mutex;
 
+use super::console::Console;
 use crate::client::api::GaveUp;
-use crate::terminal::output::{complain, counted};
+use crate::values::text::counted;
 
 /// Collects what could not be copied. Clones share it.
 ///
@@ -86,20 +87,20 @@ impl Missing {
         noted.lines.is_empty() && noted.unknown.is_empty() && noted.incomplete.is_empty() && noted.left.is_none()
     }
 
-    /// Prints what was not copied.
-    pub(super) fn print(&self) {
+    /// Reports what was not copied.
+    pub(super) fn report(&self, console: &dyn Console) {
         let noted = self.0.lock();
         if let Some(first) = noted.doubtful.first() {
-            complain(format_args!(
+            console.warn(&format!(
                 "warning: the archive lacks blobs of {}, such as {first}. A cache only has the blobs that were pulled",
                 counted(noted.doubtful.len(), "image")
             ));
         }
-        noted.lines.iter().chain(&noted.incomplete).chain(noted.unknown.values()).for_each(complain);
+        noted.lines.iter().chain(&noted.incomplete).chain(noted.unknown.values()).for_each(|line| console.warn(line));
         if let Some((first, others)) = &noted.left {
-            complain(first);
+            console.warn(first);
             if *others > 0 {
-                complain(format_args!("not imported for the same reason: {}", counted(*others, "more image")));
+                console.warn(&format!("not imported for the same reason: {}", counted(*others, "more image")));
             }
         }
     }

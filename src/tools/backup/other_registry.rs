@@ -20,6 +20,7 @@ use futures::{StreamExt as _, future, stream};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
+use super::console::Console;
 use super::layout::Descriptor;
 use super::missing::Missing;
 use crate::cache::client::{
@@ -64,6 +65,7 @@ pub(super) struct OtherRegistry {
     /// When Harbor says that each tag was pushed, and with which image.
     pushes: Mutex<HashMap<(RepositoryName, Tag), (Digest, SystemTime)>>,
     missing: Missing,
+    console: &'static dyn Console,
     /// Registries limit these kinds of requests separately. While manifests are refused, the images that have begun still get
     /// their blobs.
     manifest_pace: Pace,
@@ -89,7 +91,12 @@ pub(super) struct RemoteContents {
 }
 
 impl OtherRegistry {
-    pub(super) fn open(url: &str, credentials: Option<PathBuf>, missing: Missing) -> anyhow::Result<Self> {
+    pub(super) fn open(
+        url: &str,
+        credentials: Option<PathBuf>,
+        missing: Missing,
+        console: &'static dyn Console,
+    ) -> anyhow::Result<Self> {
         let (root, folder) = crate::values::url::registry(url).map_err(|reason| anyhow!("{reason}"))?;
         ensure!(
             folder.is_empty(),
@@ -111,6 +118,7 @@ impl OtherRegistry {
             manifests: Mutex::default(),
             pushes: Mutex::default(),
             missing,
+            console,
             manifest_pace: Pace::new(),
             blob_pace: Pace::new(),
             list_pace: Pace::new(),

@@ -10,12 +10,13 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::ObjectMeta;
 
 use super::catalog::Catalog;
+use super::console::Console;
 use super::holdings::{READS, elsewhere};
 use super::layout::{ANCESTORS, EXPORTS, INDEX, PART, STALE};
 use super::store::{Archive, blob_path};
 use super::summary::{self, Summaries};
 use crate::process::progress::{Amount, ProgressBar};
-use crate::terminal::output::{counted, say};
+use crate::values::text::counted;
 use crate::values::timestamp::now;
 
 /// How old a blob must be to be deleted. A running export may rely on a newer one.
@@ -39,13 +40,19 @@ struct Newer {
 }
 
 /// As [`prune`], for the archive in a place, which must have the branch.
-pub(crate) async fn prune_at(place: &str, branch: Option<&str>, keep: u32, dry_run: bool) -> anyhow::Result<Pruned> {
+pub(crate) async fn prune_at(
+    place: &str,
+    branch: Option<&str>,
+    keep: u32,
+    dry_run: bool,
+    console: &dyn Console,
+) -> anyhow::Result<Pruned> {
     let archive = Archive::open(place)?;
     summary::load_heads(&archive, false).await?;
     if branch.is_some() {
         Catalog::of(&archive).await?.choose(&archive, branch, None)?;
     }
-    prune(&archive, branch, keep, dry_run, None).await
+    prune(&archive, branch, keep, dry_run, None, console).await
 }
 
 /// The files of the exports. Their names are times, but a machine may have had the wrong date, so revisions come first.
@@ -75,6 +82,7 @@ pub(super) async fn prune(
     keep: u32,
     dry_run: bool,
     just_written: Option<&str>,
+    console: &dyn Console,
 ) -> anyhow::Result<Pruned> {
     let exports = newest_first(archive).await?;
     let present = archive.blobs().await?;
@@ -171,19 +179,19 @@ pub(super) async fn prune(
     let exports = counted(old.len(), "export");
     let blobs = counted(blobs, "blob");
     if dry_run {
-        say(format_args!("This would delete {exports} and {blobs}, and free {}.", ByteSize(bytes)));
+        console.say(&format!("This would delete {exports} and {blobs}, and free {}.", ByteSize(bytes)));
     } else {
-        say(format_args!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
+        console.say(&format!("Deleted {exports} and {blobs}; freed {}.", ByteSize(bytes)));
     }
     let kept = if dry_run { "It would keep" } else { "Kept" };
     if foreign > 0 && keep > 0 {
         let exports = counted(foreign, "export");
-        say(format_args!(
+        console.say(&format!(
             "{kept} {exports} of another cluster or history. `flotilla export prune --delete-branch` deletes them."
         ));
     }
     if spared > 0 {
-        say(format_args!("{kept} {}, because newer ones are incomplete.", counted(spared, "older export")));
+        console.say(&format!("{kept} {}, because newer ones are incomplete.", counted(spared, "older export")));
     }
     Ok(pruned)
 }

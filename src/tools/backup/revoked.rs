@@ -8,6 +8,7 @@ use flotilla_raft::secrets::{AccountSecret, has_tokens};
 use reqwest::header::IF_MATCH;
 use reqwest::{Method, RequestBuilder};
 
+use super::console::Console;
 use super::layout::{Descriptor, ENDED};
 use crate::api::documents::DocumentVersions;
 use crate::api::revocations::{EndedAccount, EndedAccounts};
@@ -16,7 +17,6 @@ use crate::client::documents::texts_at;
 use crate::documents::Document;
 use crate::documents::account::{is_account, secrets_in};
 use crate::documents::account_changes::in_parts;
-use crate::terminal::output::complain;
 
 const PATH: &str = "/api/v1/revocations";
 
@@ -84,16 +84,16 @@ pub(super) async fn outdated_accounts(
 
 /// Deletes an account that [`outdated_accounts`] has found. A failure is only a warning, because the restored documents may
 /// have revoked the login of the import itself.
-pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revision: u64) {
+pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revision: u64, console: &dyn Console) {
     let reason = "the backup says that its password or tokens have been revoked";
     // An account that has changed since may have a new secret.
     let unchanged = |request: RequestBuilder| request.header(IF_MATCH, format!("\"{revision}\""));
     match node.send(Method::DELETE, &format!("/api/v1/documents/{account}"), unchanged).await {
-        Ok(_) => complain(format_args!(
+        Ok(_) => console.warn(&format!(
             "warning: deleted {account}, because {reason}; `flotilla rollback {account} --to {revision} --revive-secrets` \
              undoes that"
         )),
-        Err(error) => complain(format_args!(
+        Err(error) => console.warn(&format!(
             "warning: {account} was not deleted, although {reason}: unless it has a new one now, run \
              `flotilla delete {account}` ({error:#})"
         )),

@@ -3,10 +3,10 @@
 use anyhow::Context as _;
 use reqwest::{Method, StatusCode};
 
+use super::console::Console;
 use super::layout::{Descriptor, ROLES};
 use crate::client::api::{self, Node};
 use crate::second_site::saved::{BackedUpRole, SiteRole, SiteRoles};
-use crate::terminal::output::complain;
 
 const PATH: &str = "/api/v1/follow-roles";
 
@@ -23,7 +23,7 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<SiteRoles> {
 ///
 /// # Errors
 /// The entry is damaged, or the registry does not answer or refuses the roles.
-pub(super) async fn restore(node: &Node, entry: &Descriptor) -> anyhow::Result<()> {
+pub(super) async fn restore(node: &Node, entry: &Descriptor, console: &dyn Console) -> anyhow::Result<()> {
     let Some(text) = entry.annotations.get(ROLES) else { return Ok(()) };
     let roles: SiteRoles = serde_json::from_str(text).context("the archive is damaged")?;
     let response = node.open(Method::PUT, PATH, |request| request.json(&roles).timeout(api::RETRY_TIMEOUT)).await?;
@@ -31,7 +31,7 @@ pub(super) async fn restore(node: &Node, entry: &Descriptor) -> anyhow::Result<(
     match api::accepted(response).await {
         // The accounts matter more, and a new document never deletes anything.
         Err(error) if is_conflict => {
-            complain(format_args!(
+            console.warn(&format!(
                 "warning: the roles of the `follow` documents were not restored ({error:#}). If this site is to lead, run \
                  `flotilla follow take-over`"
             ));
@@ -40,7 +40,7 @@ pub(super) async fn restore(node: &Node, entry: &Descriptor) -> anyhow::Result<(
         Err(error) => Err(error),
         Ok(_) => {
             for SiteRole { name, .. } in roles.roles.iter().filter(|it| it.role != BackedUpRole::Leading) {
-                complain(format_args!(
+                console.warn(&format!(
                     "warning: follow/{name}: this site took no pushes when the backup was made. If it is to lead, run \
                      `flotilla follow take-over {name}`"
                 ));

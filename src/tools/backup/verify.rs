@@ -1,28 +1,37 @@
 //! `flotilla export verify`: reads an archive to find damage before it is needed.
 
 use std::collections::BTreeSet;
-use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure};
 use flotilla_storage::{Digest, Hasher};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::json;
 
 use super::catalog::{Catalog, choices};
+use super::console::Console;
 use super::holdings::Holdings;
+use super::inventory::ImageKey;
 use super::layout::INDEX;
 use super::store::{Archive, blob_path};
 use crate::process::progress::{Amount, ProgressBar};
-use crate::terminal::output::{complain, counted, say, say_json};
 
 /// How many blobs are read at a time.
 const READS: usize = 4;
 
-/// How many missing blobs are named.
-const NAMED_MAX: usize = 20;
+/// What is wrong with an archive.
+pub(crate) struct Verification {
+    /// Its name.
+    pub(crate) archive: String,
+    pub(crate) blobs: usize,
+    pub(crate) damaged: BTreeSet<Digest>,
+    pub(crate) missing: BTreeSet<Digest>,
+    pub(crate) unreadable: BTreeSet<Digest>,
+    pub(crate) bad_indexes: Vec<String>,
+    /// The images of old exports that lack blobs which the registry may never have had.
+    pub(crate) doubtful: BTreeSet<ImageKey>,
+}
 
-/// Compares all that the archive in a place has with its digests, and prints what is damaged or missing.
-pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> {
+/// Compares all that the archive in a place has with its digests. Reports each damaged file as soon as it is found.
+pub(crate) async fn verify(place: &str, console: &dyn Console) -> anyhow::Result<Verification> {
     let archive = &Archive::open(place)?;
     let mut blobs = archive.blobs().await?;
     let count = blobs.len();
@@ -38,12 +47,12 @@ pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> 
             Ok(false) => {
                 damaged.insert(digest);
                 let path = blob_path(&digest);
-                complain(format_args!("{archive}/{path} is damaged: move it out of the archive, and export again"));
+                console.warn(&format!("{archive}/{path} is damaged: move it out of the archive, and export again"));
             }
             // A bad sector must not hide what else is damaged.
             Err(error) if archive.has(INDEX).await.is_ok() => {
                 unreadable.insert(digest);
-                complain(format_args!("{error:#}"));
+                console.warn(&format!("{error:#}"));
             }
             Err(error) => return Err(error),
         }
@@ -55,7 +64,7 @@ pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> 
     let catalog = Catalog::of(archive).await?;
     ensure!(!catalog.is_empty() || count == 0, "no export has finished in {archive}: run `flotilla export` again");
     ensure!(!catalog.is_empty(), "{archive} has no {INDEX}: name exactly the place that `flotilla export` was given");
-    let bad_indexes = check_indexes(archive, &catalog);
+    let bad_indexes = check_indexes(archive, &catalog, console);
     let mut paths = Vec::from_iter(catalog.exports.iter().map(|export| export.path.as_str()));
     if catalog.is_foreign {
         paths.push(INDEX);
@@ -72,56 +81,20 @@ pub(crate) async fn verify(place: &str, json: bool) -> anyhow::Result<ExitCode> 
     }
     drop(progress);
     missing.retain(|digest| !damaged.contains(digest) && !unreadable.contains(digest));
-    let result = json!({
-        "blobs": count,
-        "damaged": damaged,
-        "missing": missing,
-        "unreadable": unreadable,
-        "bad_indexes": bad_indexes,
-    });
-    if json {
-        say_json(&result)?;
-    }
-    let missing_count = missing.len();
-    let damaged = damaged.len();
-    let unreadable = unreadable.len();
-    say(format_args!("Read {}; {damaged} damaged, {missing_count} missing.", counted(count, "blob")));
-    missing.iter().take(NAMED_MAX).for_each(|digest| complain(format_args!("{archive} lacks {digest}")));
-    if missing_count > 0 {
-        complain(format_args!("{archive} is incomplete: export again, while the registry still has these images"));
-    }
-    if !doubtful.is_empty() {
-        complain(format_args!(
-            "warning: exports of releases before 0.13 lack blobs of {}. A cache only has the blobs that were pulled, but \
-                 these exports do not record which:",
-            counted(doubtful.len(), "image")
-        ));
-        doubtful.iter().take(NAMED_MAX).for_each(|(name, digest)| complain(format_args!("{name}@{digest}")));
-    }
-    if unreadable > 0 {
-        let blobs = counted(unreadable, "blob");
-        complain(format_args!(
-            "{blobs} could not be read: run this again. If it still fails, move them out of the archive, and export again"
-        ));
-    }
-    Ok(if damaged + missing_count + unreadable + bad_indexes.len() == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(Verification { archive: archive.to_string(), blobs: count, damaged, missing, unreadable, bad_indexes, doubtful })
 }
 
 /// Reports the indexes that are damaged or outdated, and returns their files.
-fn check_indexes<'a>(archive: &Archive, catalog: &'a Catalog) -> Vec<&'a str> {
-    catalog.damaged.values().for_each(|error| complain(format_args!("{error:#}")));
-    let mut bad = Vec::from_iter(catalog.damaged.keys().map(String::as_str));
+fn check_indexes(archive: &Archive, catalog: &Catalog, console: &dyn Console) -> Vec<String> {
+    catalog.damaged.values().for_each(|error| console.warn(&format!("{error:#}")));
+    let mut bad = Vec::from_iter(catalog.damaged.keys().cloned());
     if catalog.has_outdated_copy() {
-        complain(format_args!("{archive}/{INDEX} is missing or outdated, which misleads other tools: export again"));
-        bad.push(INDEX);
+        console.warn(&format!("{archive}/{INDEX} is missing or outdated, which misleads other tools: export again"));
+        bad.push(INDEX.to_owned());
     }
     let tips = catalog.tips();
     if tips.len() > 1 {
-        complain(format_args!("warning: the history has forked, so a restore will need {}", choices(&tips)));
+        console.warn(&format!("warning: the history has forked, so a restore will need {}", choices(&tips)));
     }
     bad
 }

@@ -12,7 +12,7 @@ use reqwest::{Method, StatusCode};
 
 use crate::client::api::{self, Failure, Node};
 use crate::process::progress::{Amount, ProgressBar};
-use crate::terminal::output::complain;
+use crate::tools::backup::console::Console;
 use crate::tools::backup::listing::AWAY_MAX;
 use crate::tools::backup::store::Archive;
 
@@ -38,6 +38,7 @@ pub(super) async fn copy(
     archive: &Archive,
     blobs: Vec<(&Digest, &(RepositoryName, u64))>,
     bytes: u64,
+    console: &dyn Console,
 ) -> anyhow::Result<Option<HashSet<Digest>>> {
     let copied = ProgressBar::start("copied", Amount::Bytes(bytes));
     let missing_since = OnceLock::new();
@@ -46,7 +47,7 @@ pub(super) async fn copy(
         let blob = blob.clone();
         let copied = &copied;
         let missing_since = &missing_since;
-        async move { Ok((digest, copy_blob(node, archive, &blob, &digest, copied, missing_since).await?)) }
+        async move { Ok((digest, copy_blob(node, archive, &blob, &digest, copied, missing_since, console).await?)) }
     };
     let all = stream::iter(blobs).map(copy).buffer_unordered(COPIES).try_fold(
         Some(HashSet::new()),
@@ -72,6 +73,7 @@ async fn copy_blob(
     digest: &Digest,
     copied: &ProgressBar,
     missing_since: &OnceLock<Instant>,
+    console: &dyn Console,
 ) -> anyhow::Result<Copied> {
     let path = format!("/v2/{repository}/blobs/{digest}");
     api::with_retries(async || {
@@ -90,7 +92,7 @@ async fn copy_blob(
             if missing_since.get_or_init(Instant::now).elapsed() < AWAY_MAX {
                 return Err(Failure::Temporary(anyhow!(missing)));
             }
-            complain(missing);
+            console.warn(&missing);
             return Ok(Copied::Lost);
         }
         let pieces = api::succeeded(answer).await?.bytes_stream();

@@ -13,7 +13,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 
 use crate::api::images::{ImageManifest, ListedContent, TagOfImage};
 use crate::client::api::{Failure, Node};
-use crate::terminal::output::complain;
+use crate::tools::backup::console::Console;
 use crate::tools::backup::inventory::{ImageKey, Parts};
 use crate::tools::backup::layout::{ABSENT, Descriptor, FETCHED, PUSHED, REFERENCE, UNKNOWN, time_ms};
 use crate::tools::backup::listing::list_images;
@@ -72,6 +72,7 @@ pub(super) struct ManifestTarget<'a> {
     pub(super) known: &'a HashMap<Digest, StoredBlob>,
     /// The manifests that are left out, because the site has them.
     pub(super) elsewhere: Option<&'a Listing>,
+    pub(super) console: &'a dyn Console,
 }
 
 impl Listing {
@@ -97,9 +98,9 @@ impl Listing {
             }
             listing.blocks.extend(page.blocks);
             listing.has_withheld |= !page.withheld.is_empty();
-            if target.is_some() {
+            if let Some(ManifestTarget { console, .. }) = target {
                 for name in &page.withheld {
-                    complain(format_args!(
+                    console.warn(&format!(
                         "warning: {name} is left out: it is blocked, so exporting it needs the permission audit"
                     ));
                 }
@@ -208,8 +209,8 @@ impl Listing {
             (None, None) => None,
         };
         if content.is_none() && !is_elsewhere {
-            if target.is_some() {
-                complain(format_args!("no node that answers has the manifest {name}"));
+            if let Some(ManifestTarget { console, .. }) = target {
+                console.warn(&format!("no node that answers has the manifest {name}"));
             }
             self.lost.insert(key);
             return Ok(None);

@@ -22,6 +22,7 @@ use crate::api::deleted_images::{ASKED_MAX, AbsentImage, AbsentImages};
 use crate::api::images::ListedContent;
 use crate::client::api::{self, Failure};
 use crate::registry::image::Manifest;
+use crate::tools::backup::console::Console;
 use crate::tools::backup::inventory::ImageKey;
 use crate::tools::backup::layout::{Descriptor, Destination, PUSHED};
 use crate::tools::backup::listing::list_images;
@@ -75,7 +76,7 @@ impl Import {
             images.iter().filter(|(to, image)| changed.contains(&to.repository) && known(to, image.digest).is_none());
         let unknown = unknown.map(|(to, image)| (to.repository.clone(), image.digest)).collect();
         let (created, present) = future::try_join(self.creation_dates(unknown), self.present_tags()).await?;
-        warn_of_guesses(&created);
+        warn_of_guesses(&created, self.console);
 
         let mut guessed = BTreeMap::<RepositoryName, Vec<(Tag, Option<SystemTime>)>>::new();
         for (to, image) in images.iter().filter(|(to, image)| known(to, image.digest).is_none()) {
@@ -217,7 +218,7 @@ fn times_of(
 }
 
 /// Names the repositories in which the dates do not order the images.
-fn warn_of_guesses(created: &HashMap<ImageKey, Option<SystemTime>>) {
+fn warn_of_guesses(created: &HashMap<ImageKey, Option<SystemTime>>, console: &dyn Console) {
     let mut dates = BTreeMap::<&RepositoryName, Vec<Option<SystemTime>>>::new();
     for ((repository, _), date) in created {
         dates.entry(repository).or_default().push(*date);
@@ -225,7 +226,7 @@ fn warn_of_guesses(created: &HashMap<ImageKey, Option<SystemTime>>) {
     dates.retain(|_, dates| dates.len() > 1 && BTreeSet::from_iter(dates.iter().flatten()).len() < dates.len());
     let what = "some images have no plausible date of their own, so higher numbers count as newer. If you use \
                 keep_newest, check `flotilla retention plan` for";
-    warn(what, &Vec::from_iter(dates.keys().map(ToString::to_string)));
+    warn(console, what, &Vec::from_iter(dates.keys().map(ToString::to_string)));
 }
 
 #[cfg(test)]

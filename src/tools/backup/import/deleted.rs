@@ -15,8 +15,7 @@ use crate::api::documents::DocumentVersions;
 use crate::client::api::{self, Failure};
 use crate::client::documents::texts_at;
 use crate::documents::retention_copy::bare;
-use crate::terminal::confirm;
-use crate::terminal::output::complain;
+use crate::tools::backup::console::Console;
 use crate::tools::backup::layout::{CLUSTER, WantedImage, time_ms};
 
 /// How many names a warning has.
@@ -37,16 +36,19 @@ impl Import {
         deleted.extend(names(images.iter().map(|position| &plan.images[*position])));
 
         if self.skip_deleted {
-            warn("these are left out, because they were deleted here", &deleted);
+            warn(self.console, "these are left out, because they were deleted here", &deleted);
             deleted.clear();
             let kept = std::mem::take(&mut plan.images).into_iter().enumerate();
             plan.images = kept.filter(|(position, _)| !images.contains(position)).map(|(_, image)| image).collect();
             plan.documents.remove(&documents);
         }
-        warn("this brings back what was deleted here, unless you use --skip-deleted", &deleted);
-        warn_of_all("this replaces these documents, whichever repositories are imported", &replaced);
-        if !self.dry_run && !self.is_confirmed && deleted.len() + replaced.len() > 0 {
-            confirm::require("Import anyway?", "Nothing was imported").await?;
+        warn(self.console, "this brings back what was deleted here, unless you use --skip-deleted", &deleted);
+        warn_of_all(self.console, "this replaces these documents, whichever repositories are imported", &replaced);
+        if !self.dry_run
+            && deleted.len() + replaced.len() > 0
+            && let Some(confirm) = self.confirm
+        {
+            confirm().await?;
         }
         Ok(replaced)
     }
@@ -54,7 +56,7 @@ impl Import {
     /// Names the documents that a restore replaces, unless Git declares them. Nobody is asked: that is what a restore is for.
     pub(super) async fn name_replaced(&self, plan: &ImportPlan) -> anyhow::Result<Vec<String>> {
         let (_, replaced) = self.compare_documents(plan).await?;
-        warn_of_all("the restore replaces these documents, unless Git declares them", &replaced);
+        warn_of_all(self.console, "the restore replaces these documents, unless Git declares them", &replaced);
         Ok(replaced)
     }
 
@@ -187,16 +189,16 @@ fn names<'a>(images: impl Iterator<Item = &'a WantedImage>) -> Vec<String> {
     names
 }
 
-/// Prints warnings with all of some names.
-fn warn_of_all(what: &str, names: &[String]) {
-    names.chunks(NAMED_MAX).for_each(|some| warn(what, some));
+/// Reports warnings with all of some names.
+fn warn_of_all(console: &dyn Console, what: &str, names: &[String]) {
+    names.chunks(NAMED_MAX).for_each(|some| warn(console, what, some));
 }
 
-/// Prints a warning with the first of some names, if there are any.
-pub(super) fn warn(what: &str, names: &[String]) {
+/// Reports a warning with the first of some names, if there are any.
+pub(super) fn warn(console: &dyn Console, what: &str, names: &[String]) {
     let (named, rest) = names.split_at(names.len().min(NAMED_MAX));
     let more = if rest.is_empty() { String::new() } else { format!(", and {} more", rest.len()) };
     if !named.is_empty() {
-        complain(format_args!("warning: {what}: {}{more}", named.join(", ")));
+        console.warn(&format!("warning: {what}: {}{more}", named.join(", ")));
     }
 }

@@ -13,12 +13,12 @@ use crate::api::blocks::BlockedTags;
 use crate::api::documents::{DocumentChanges, DocumentResult};
 use crate::client::api::{self, Failure, GaveUp};
 use crate::client::blocks;
-use crate::client::documents::{reviving, tell_warnings, texts};
+use crate::client::documents::{reviving, texts};
 use crate::documents::block::{Block, no_room_warning};
 use crate::documents::former_tag::FormerTag;
 use crate::documents::parts::in_changes;
 use crate::documents::{Document, join, parse_stored};
-use crate::terminal::output::{complain, say};
+use crate::tools::backup::console::Console;
 use crate::tools::backup::layout::{
     BLOCK_TIMES, BLOCKED_TAGS, BLOCKS, DOCUMENTS, Descriptor, INDEX, Index, WantedImage, time_ms,
 };
@@ -68,7 +68,12 @@ pub(super) struct ArchivedDocuments {
 
 impl ArchivedDocuments {
     /// Reads the blocks and, with `everything`, the other documents. Two files have the blocks, so one may be damaged.
-    pub(super) async fn read(archive: &Archive, index: &Index, everything: bool) -> anyhow::Result<Self> {
+    pub(super) async fn read(
+        archive: &Archive,
+        index: &Index,
+        everything: bool,
+        console: &dyn Console,
+    ) -> anyhow::Result<Self> {
         let entry = |media_type| index.manifests.iter().find(|entry| entry.media_type == media_type);
         let mut found = Self { all: entry(DOCUMENTS).cloned(), ..Self::default() };
         let candidates = match entry(BLOCKS) {
@@ -92,7 +97,7 @@ impl ArchivedDocuments {
             match candidate.annotations.get(BLOCKED_TAGS).map(|text| serde_json::from_str(text)).transpose() {
                 Ok(tags) => found.former_tags = tags.unwrap_or_default(),
                 // The images are still blocked, so this must not keep them from being imported.
-                Err(error) => complain(format_args!(
+                Err(error) => console.warn(&format!(
                     "warning: pods may use tags that have named blocked images without a digest: {error}"
                 )),
             }
@@ -147,7 +152,7 @@ impl Import {
         for (document, block) in documents.blocks_of(images) {
             let image = &block.image;
             if self.dry_run {
-                say(format_args!("{image} would be blocked, as it was when it was exported."));
+                self.console.say(&format!("{image} would be blocked, as it was when it was exported."));
                 continue;
             }
             let applied = self.apply_block(source, documents, document, block).await;
@@ -167,10 +172,10 @@ impl Import {
     ) -> anyhow::Result<bool> {
         if self.dry_run {
             for document in documents.blocks.iter().chain(&documents.others) {
-                say(format_args!("{} would be applied.", document.name));
+                self.console.say(&format!("{} would be applied.", document.name));
             }
             if documents.has_all() && !self.revive_secrets {
-                say(
+                self.console.say(
                     "Other accounts would be deleted if the archive says that their passwords or tokens have been revoked.",
                 );
             }
@@ -190,7 +195,9 @@ impl Import {
             applied.with_context(|| format!("cannot apply {}", document.name))?;
         }
         let Some(entry) = &documents.all else { return Ok(true) };
-        roles::restore(&self.node, entry).await.context("cannot restore the roles of the follow documents")?;
+        roles::restore(&self.node, entry, self.console)
+            .await
+            .context("cannot restore the roles of the follow documents")?;
         let applied = match documents.damage {
             Some(error) => Err(error.context("cannot read the documents")),
             None => self.put_documents(source, documents.others).await,
@@ -204,9 +211,9 @@ impl Import {
         }
         // Last, because this user may be among them.
         for (account, revision) in outdated {
-            revoked::delete_outdated(&self.node, &account, revision).await;
+            revoked::delete_outdated(&self.node, &account, revision, self.console).await;
         }
-        say("Applied users, access rules, policies and settings.");
+        self.console.say("Applied users, access rules, policies and settings.");
         Ok(true)
     }
 
@@ -221,7 +228,7 @@ impl Import {
         Ok(())
     }
 
-    /// Applies documents in one change, and prints the warnings about accounts, teams, keys and secret files.
+    /// Applies documents in one change, and reports the warnings about accounts, teams, keys and secret files.
     async fn put_part(&self, source: &ImportSource, documents: Vec<Document>) -> anyhow::Result<()> {
         let text = join(documents.into_iter().map(|document| document.text));
         let fill = |request: RequestBuilder| reviving(request.body(text.clone()), self.revive_secrets);
@@ -244,7 +251,7 @@ impl Import {
                 || name.is_mirrored()
                 || matches!(name.kind(), DocumentKind::Follow | DocumentKind::Hook | DocumentKind::Scanner)
             {
-                tell_warnings(change);
+                self.console.warn_of_document(change);
             }
         }
         Ok(())
@@ -266,16 +273,17 @@ impl Import {
             Err(error) => return Err(error),
         };
         if change.result.is_made() {
-            say(format_args!("Blocked {}, as it was when it was exported ({}).", block.image, change.document));
+            self.console
+                .say(&format!("Blocked {}, as it was when it was exported ({}).", block.image, change.document));
         }
-        tell_warnings(&change);
+        self.console.warn_of_document(&change);
 
         let tags = documents.former_tags.get(&block.name).cloned().unwrap_or_default();
         let mut stored = block.clone();
         stored.name = change.document.name().to_owned();
         // The images are blocked already, so this must not keep them from being imported.
         if let Err(error) = self.add_former_tags(stored, tags, &path(change.revision)).await {
-            complain(format_args!(
+            self.console.warn(&format!(
                 "warning: pods may use tags that have named the blocked {} without a digest: {error:#}",
                 block.image
             ));
@@ -305,7 +313,7 @@ impl Import {
         let mut left_out = no_room_warning(&block.add_former_tags(unknown));
         for mut change in blocks::add(&self.node, path, &block.text()).await?.changes {
             change.warnings.extend(left_out.take());
-            tell_warnings(&change);
+            self.console.warn_of_document(&change);
         }
         Ok(())
     }

@@ -12,7 +12,6 @@ use super::documents::ArchivedDocuments;
 use super::options::Import;
 use super::provider::Provider;
 use super::source::{ImportSource, RestoredExport};
-use crate::terminal::output::complain;
 use crate::tools::backup::cache_notes;
 use crate::tools::backup::catalog::{Catalog, choices};
 use crate::tools::backup::layout::{Descriptor, Destination, INDEX, PART, WantedImage};
@@ -34,7 +33,7 @@ impl Import {
     /// Opens another registry, without listing it yet.
     pub(super) fn open_registry(&self, missing: &Missing) -> anyhow::Result<ImportPlan> {
         ensure!(self.into.is_none(), "--into only works with archives: images from another registry keep their names");
-        let other = OtherRegistry::open(&self.archive, self.credentials.clone(), missing.clone())?;
+        let other = OtherRegistry::open(&self.archive, self.credentials.clone(), missing.clone(), self.console)?;
         let source = ImportSource::new(Provider::Registry(Box::new(other)), missing);
         Ok(ImportPlan { source, images: Vec::new(), documents: ArchivedDocuments::default(), is_whole: false })
     }
@@ -60,7 +59,7 @@ impl Import {
             !catalog.is_empty(),
             "{archive} is not an archive: it has no {INDEX}. Name exactly the place that `flotilla export` was given"
         );
-        catalog.damaged.values().for_each(|error| complain(format_args!("warning: {error:#}")));
+        catalog.damaged.values().for_each(|error| self.console.warn(&format!("warning: {error:#}")));
         let is_default = self.branch.is_none() && self.revision.is_none();
         let chosen = match catalog.newest(|id| Some(id) == unfinished).pop() {
             Some(export) if is_default => Some(export),
@@ -75,8 +74,8 @@ impl Import {
             Some(chosen) if self.into.is_none() => Some(RestoredExport::of(&archive, &index, chosen.id.clone()).await),
             _ => None,
         };
-        let documents = ArchivedDocuments::read(&archive, &index, self.everything).await?;
-        let notes = cache_notes::read(&archive, &index).await?;
+        let documents = ArchivedDocuments::read(&archive, &index, self.everything, self.console).await?;
+        let notes = cache_notes::read(&archive, &index, self.console).await?;
         let is_whole = export.is_some()
             && !catalog.has_images_elsewhere
             && index.annotations.get(PART).is_none_or(|part| part == "**");
@@ -104,7 +103,7 @@ impl Import {
         let tips = catalog.tips();
         if Some(chosen) == unfinished {
             if tips.iter().all(|tip| tip.id != *chosen) {
-                complain(format_args!(
+                self.console.warn(&format!(
                     "warning: this only completes the restore of revision {revision}. For the newest export, import again with {}",
                     choices(&tips)
                 ));

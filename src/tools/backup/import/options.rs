@@ -4,8 +4,12 @@ use std::path::PathBuf;
 
 use flotilla_raft::RepositoryName;
 use flotilla_raft::rules::GlobMatcher;
+use futures::future::LocalBoxFuture;
 
 use crate::client::api::Node;
+use crate::tools::backup::console::Console;
+
+type Confirm = fn() -> LocalBoxFuture<'static, anyhow::Result<()>>;
 
 /// What to import, and how. The help of `flotilla import` explains each field.
 pub(crate) struct Import {
@@ -27,9 +31,10 @@ pub(crate) struct Import {
     pub(crate) first: Vec<GlobMatcher>,
     pub(crate) revive_secrets: bool,
     pub(crate) dry_run: bool,
-    pub(crate) is_confirmed: bool,
-    pub(crate) json: bool,
+    /// Asks whether to import in spite of the warnings, and fails otherwise. `None` with `--yes`.
+    pub(crate) confirm: Option<Confirm>,
     pub(crate) node: Node,
+    pub(crate) console: &'static dyn Console,
 }
 
 impl Import {

@@ -13,7 +13,7 @@ use super::present::Present;
 use super::source::name_of;
 use super::window::PUSHES;
 use crate::admission::workloads::RunningImages;
-use crate::terminal::output::complain;
+use crate::tools::backup::console::Console;
 use crate::tools::backup::layout::{Descriptor, Destination, WantedImage};
 use crate::tools::backup::missing::Missing;
 use crate::tools::backup::other_registry::{OtherRegistry, RemoteContents};
@@ -29,7 +29,7 @@ impl Import {
         running: anyhow::Result<RunningImages>,
     ) -> anyhow::Result<Vec<WantedImage>> {
         if !contents.is_harbor {
-            warn_of_untagged(other, &running);
+            warn_of_untagged(other, &running, self.console);
         }
         let mut pinned = match &running {
             Ok(running) => self.running_digests(other, &contents, running)?,
@@ -79,14 +79,14 @@ impl Import {
     }
 }
 
-fn warn_of_untagged(other: &OtherRegistry, running: &anyhow::Result<RunningImages>) {
+fn warn_of_untagged(other: &OtherRegistry, running: &anyhow::Result<RunningImages>, console: &dyn Console) {
     let beginning = format!("warning: {other} cannot list untagged images");
     match running {
         Ok(running) => {
-            complain(format_args!("{beginning}, so of these, only those that `flotilla running` names are copied"));
-            running.warnings.iter().for_each(|warning| complain(format_args!("note: {warning}")));
+            console.warn(&format!("{beginning}, so of these, only those that `flotilla running` names are copied"));
+            running.warnings.iter().for_each(|warning| console.warn(&format!("note: {warning}")));
         }
-        Err(error) => complain(format_args!(
+        Err(error) => console.warn(&format!(
             "{beginning}, so those that are only pinned by digest stay behind. It is not known which run: {error:#}"
         )),
     }

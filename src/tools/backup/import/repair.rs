@@ -17,10 +17,10 @@ use crate::api::images::{ImageManifest, ListedContent};
 use crate::client::api::{self, Failure, GaveUp};
 use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::oci::restore::Restore;
-use crate::terminal::output::{counted, say};
 use crate::tools::backup::listing::list_images;
 use crate::tools::backup::missing::Missing;
 use crate::tools::backup::store::Archive;
+use crate::values::text::counted;
 
 impl Import {
     /// Returns how many manifests were repaired. Any export may have the bytes, so no index is read.
@@ -59,8 +59,10 @@ impl Import {
             }
         }
         let verb = if self.dry_run { "This would repair" } else { "Repaired" };
-        say(format_args!("{verb} {} and {}.", counted(blobs, "blob"), counted(manifests, "manifest")));
-        say("This covers the losses that the nodes have noticed. To find all, let `flotilla scrub run` finish first.");
+        self.console.say(&format!("{verb} {} and {}.", counted(blobs, "blob"), counted(manifests, "manifest")));
+        self.console.say(
+            "This covers the losses that the nodes have noticed. To find all, let `flotilla scrub run` finish first.",
+        );
         Ok(manifests)
     }
 

@@ -25,9 +25,8 @@ use crate::access::RESTORE_KEY_PREFIX;
 use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
 use crate::api::status::ClusterStatus;
 use crate::client::api::{self, Failure, GaveUp, Node};
-use crate::terminal::confirm;
-use crate::terminal::output::{complain, say};
 use crate::tools::backup::cache_notes;
+use crate::tools::backup::console::Console;
 use crate::tools::backup::layout::{EVERYTHING, WantedImage};
 use crate::tools::backup::store::Archive;
 use crate::values::timestamp::to_second;
@@ -50,27 +49,20 @@ const JOB_RETRIED_FOR: Duration = Duration::from_secs(3 * 60 * 60);
 /// The images of each repository.
 type ByRepository = BTreeMap<RepositoryName, Vec<WantedImage>>;
 
-/// `flotilla cluster abandon-restore`
-pub(crate) async fn abandon_restore(node: &Node, is_confirmed: bool) -> anyhow::Result<()> {
+/// Reports what abandoning the restore would leave undone. Fails if there is none.
+pub(crate) async fn warn_of_abandoning(node: &Node, console: &dyn Console) -> anyhow::Result<()> {
     let last = status(node, "").await?;
     ensure!(last.stage.pauses_deletions(last.has_documents), "the registry is not being restored");
     let pending = Vec::from_iter(pending(node).await?.iter().map(|repository| repository.name.to_string()));
-    warn("these repositories are not complete", &pending);
+    warn(console, "these repositories are not complete", &pending);
     if !last.is_listed {
-        complain("warning: without the backup, revoked tokens from Git work again, and blocked images may run");
+        console.warn("warning: without the backup, revoked tokens from Git work again, and blocked images may run");
     }
     if !last.has_documents {
-        complain(
+        console.warn(
             "warning: retention may delete what the rules in the backup would keep: check `flotilla retention plan`",
         );
     }
-    if !is_confirmed {
-        confirm::require("Give up the restore?", "Nothing was changed").await?;
-    }
-    node.send(Method::DELETE, PATH, |request| request).await?;
-    say(
-        "The restore was abandoned. Until `flotilla import --restore` completes it, write backups to another directory.",
-    );
     Ok(())
 }
 
@@ -168,7 +160,9 @@ impl Import {
         if last.has_documents {
             plan.documents = ArchivedDocuments::default();
         }
-        say("This completes the last restore. The repositories and documents that it has restored stay as they are.");
+        self.console.say(
+            "This completes the last restore. The repositories and documents that it has restored stay as they are.",
+        );
         Ok(())
     }
 
@@ -178,7 +172,7 @@ impl Import {
         let is_unbegun = status(&self.node, "").await?.stage == RestoreStage::Awaited;
         ensure!(is_unbegun, "{archive} has no backup, although the restore has begun: check its name");
         self.report(0, RestoreStep::NoBackup).await?;
-        complain(format_args!(
+        self.console.warn(&format!(
             "warning: {archive} has no backup, so this is a new registry. If it should not be, check that name"
         ));
         Ok(())
@@ -236,9 +230,10 @@ impl Import {
         );
         ensure!(!self.must_restore(), "this cluster is not new: check --url, or add --restore");
         if self.has_made(&backup).await? {
-            complain("this cluster made the backup, so this is an ordinary import. A restore needs new volumes");
+            self.console
+                .warn("this cluster made the backup, so this is an ordinary import. A restore needs new volumes");
         } else if last.is_some_and(|last| last.backup.is_none()) {
-            complain(
+            self.console.warn(
                 "this cluster is not new, so this is an ordinary import. If it replaces a lost one, use --restore",
             );
         }
@@ -273,7 +268,7 @@ impl Import {
         let Some(RestoreRun { run }) = self.ask_to_begin(&start).await? else { return Ok(None) };
         self.node = self.node.with_login("restore", &key);
         plan.source.is_restore = true;
-        say(format_args!(
+        self.console.say(&format!(
             "Restoring the backup of {} (revision {}).",
             to_second(start.made_ms / 1000),
             start.backup.revision
@@ -304,11 +299,13 @@ impl Import {
         let is_incomplete = !missing.is_empty() || !changed.conflicts.is_empty();
         self.report(run, RestoreStep::Finish { is_incomplete }).await?;
         if is_incomplete {
-            complain("the restore has ended without the following. Correct the cause, and import again with --restore");
+            self.console.warn(
+                "the restore has ended without the following. Correct the cause, and import again with --restore",
+            );
         } else if self.rehearsal {
-            say("The rehearsal is complete. Backups, hooks and following stay off.");
+            self.console.say("The rehearsal is complete. Backups, hooks and following stay off.");
         } else {
-            say("The restore is complete. Backups can continue in the same archive.");
+            self.console.say("The restore is complete. Backups can continue in the same archive.");
         }
         Ok(changed)
     }
@@ -337,7 +334,7 @@ impl Import {
         if !copies.is_empty() {
             // The replica may have made its first copy since `registry` was listed.
             let with_copies = self.present(&source.provider).await?;
-            if is_left_to_replica(&source, &with_copies, &repositories, &copies) {
+            if is_left_to_replica(&source, &with_copies, &repositories, &copies, self.console) {
                 self.report_each(run, &copies, RestoreStep::Complete).await?;
             }
         }
@@ -425,13 +422,14 @@ fn is_left_to_replica(
     registry: &Present,
     all: &ByRepository,
     copies: &[RepositoryName],
+    console: &dyn Console,
 ) -> bool {
     let is_here = |(to, image): &WantedImage| {
         image.as_ref().is_some_and(|image| registry.lists(&(to.repository.clone(), image.digest)))
     };
     if all.values().flatten().any(is_here) {
         let names = Vec::from_iter(copies.iter().map(ToString::to_string));
-        warn("these repositories differ from the backup, but stay as they are at the site that leads", &names);
+        warn(console, "these repositories differ from the backup, but stay as they are at the site that leads", &names);
         return true;
     }
     for name in copies {

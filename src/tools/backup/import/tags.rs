@@ -24,10 +24,10 @@ use crate::client::api::{self, Failure};
 use crate::http::DOCKER_CONTENT_DIGEST;
 use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::oci::restore::Restore;
-use crate::terminal::output::{complain, counted, say};
 use crate::tools::backup::layout::{ANCESTORS, Descriptor, Destination, EXPORTS, PUSHED};
 use crate::tools::backup::listing::list_images;
 use crate::tools::backup::store::{Archive, DamagedIndex};
+use crate::values::text::counted;
 
 const TRANSACTIONS: &str = "/api/v1/transactions";
 
@@ -112,7 +112,7 @@ impl Import {
             .inspect(|(_, puts)| is_guessed |= puts.len() > 1 && puts.iter().any(|put| put.pushed.is_none()))
             .collect();
         if is_guessed && !source.has_guessed_order.swap(true, Ordering::Relaxed) {
-            complain(
+            self.console.warn(
                 "warning: the source does not say when its tags were pushed, so higher numbers count as newer. If you use \
                  keep_newest, check `flotilla retention plan`",
             );
@@ -120,7 +120,7 @@ impl Import {
         if self.dry_run {
             for (repository, puts) in &in_order {
                 for TagPut { tag, digest, .. } in puts.iter().filter(|put| !put.is_again()) {
-                    say(format_args!("{repository}:{tag} would point at {digest}"));
+                    self.console.say(&format!("{repository}:{tag} would point at {digest}"));
                     changed.count += 1;
                 }
             }
@@ -137,9 +137,9 @@ impl Import {
         if self.dry_run {
             // The platforms and signatures in another registry are only found while they are copied.
             let least = if matches!(source.provider, Provider::Registry(_)) { "at least " } else { "" };
-            say(format_args!("This would import {least}{manifests}, and change {tags}."));
+            self.console.say(&format!("This would import {least}{manifests}, and change {tags}."));
         } else {
-            say(format_args!("Imported {manifests}; changed {tags}."));
+            self.console.say(&format!("Imported {manifests}; changed {tags}."));
         }
     }
 
@@ -163,7 +163,7 @@ impl Import {
         let trial = Transaction { changes: vec![put.change(repository)], dry_run: true };
         let is_mutable = self.transact(TRANSACTIONS, &trial).await?.is_none();
         if is_mutable {
-            say(format_args!(
+            self.console.say(&format!(
                 "{repository}:{} stays, because it was pushed after the backup. --overwrite replaces it.",
                 put.tag
             ));

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 
 use super::{LOOKUPS, OtherRegistry, RemoteContents};
 use crate::cache::client::{Fault, HarborPage};
-use crate::terminal::output::{complain, counted};
 use crate::values::duration::plausible_date;
+use crate::values::text::counted;
 
 /// The most pages of a list. Harbor puts up to 100 items on each.
 const PAGES_MAX: usize = 20_000;
@@ -88,13 +88,13 @@ impl OtherRegistry {
             let all =
                 self.harbor_list("the list of projects", "projects?with_detail=false&", "_catalog", by_name).await;
             let to_whom = if self.upstream.credentials.is_some() { "to this login" } else { "without --credentials" };
-            complain(format_args!(
+            self.console.warn(&format!(
                 "note: Harbor shows {} {to_whom}. Only its administrators see all",
                 counted(all.len(), "project")
             ));
             for NamedItem { name, registry_id } in all.into_values().filter(|item| item.name.starts_with(prefix)) {
                 if registry_id.is_some_and(|id| id > 0) {
-                    complain(format_args!(
+                    self.console.warn(&format!(
                         "note: {name} is left out, because it is a proxy cache. To copy it, use --repository '{name}/**'"
                     ));
                     has_caches = true;
