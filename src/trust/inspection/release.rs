@@ -9,7 +9,7 @@ use flotilla_storage::StorageError;
 use super::Examiner;
 use crate::registry::image::Artifact;
 use crate::registry::view::Repository;
-use crate::values::version::Version;
+use crate::values::version::ReleaseOrder;
 
 /// How many tags are read at a time.
 const TAGS_READ: usize = 1000;
@@ -32,7 +32,7 @@ pub(super) struct CurrentTags {
 }
 
 impl Examiner {
-    /// The highest version of a repository, or else its newest tag; `None` if it has no tags, or only those of attachments.
+    /// The newest release of a repository, or else its newest tag; `None` if it has no tags, or only those of attachments.
     pub(crate) fn release(&self, repository: &Repository) -> Result<Option<(Tag, TagRecord)>, StorageError> {
         Ok(self.current_tags(repository)?.release)
     }
@@ -46,7 +46,7 @@ impl Examiner {
         {
             return Ok(CurrentTags::clone(&known));
         }
-        let current = CurrentTags { revision, ..find_current(repository)? };
+        let current = CurrentTags { revision, ..find_current(repository, ReleaseOrder::default())? };
         self.shared.releases.put(name.clone(), current.clone(), name.as_str().len());
         Ok(current)
     }
@@ -72,7 +72,9 @@ pub(super) fn visit_tags(
     Ok(repository.tag_records(after.as_ref(), 1)?.is_empty())
 }
 
-fn find_current(repository: &Repository) -> Result<CurrentTags, StorageError> {
+/// Ranks the tags by `assumed`, and reads them again if they call for another order.
+fn find_current(repository: &Repository, assumed: ReleaseOrder) -> Result<CurrentTags, StorageError> {
+    let mut order = assumed;
     let mut by_version = BestTags(BTreeMap::new());
     let mut by_push = BestTags(BTreeMap::new());
     let mut latest = None;
@@ -82,11 +84,15 @@ fn find_current(repository: &Repository) -> Result<CurrentTags, StorageError> {
         }
         if !repository.images().is_attachment_tag(&tag, &record.digest)? {
             let pushed = (record.time_ms, record.pushed_revision(), Reverse(tag.clone()));
-            by_version.add((Version::as_release(tag.as_str()), pushed.clone()), &tag, &record);
+            order.add_tag(tag.as_str());
+            by_version.add((assumed.rank(tag.as_str()), pushed.clone()), &tag, &record);
             by_push.add(pushed, &tag, &record);
         }
         Ok(())
     })?;
+    if order != assumed {
+        return find_current(repository, order);
+    }
     // A build cache or a file is only the release if there is nothing better.
     let release = by_version.best(repository, |artifact| !matches!(artifact, Artifact::Files | Artifact::Other))?;
     let release = release.or_else(|| by_version.0.into_values().next_back());

@@ -10,7 +10,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::Examiner;
 use super::release::visit_tags;
 use crate::registry::view::Repository;
-use crate::values::version::Version;
+use crate::values::version::{ReleaseOrder, Version};
 
 /// About how much memory a tag needs without its text, in bytes.
 const TAG_BYTES: usize = 32;
@@ -74,9 +74,10 @@ impl Examiner {
 }
 
 fn sorted(groups: HashMap<Digest, Vec<DatedTag>>) -> Vec<ImageWithTags> {
+    let order = ReleaseOrder::for_tags(groups.values().flatten().map(|one| one.tag.as_str()));
     let mut dated = Vec::with_capacity(groups.len());
     for (digest, mut tags) in groups {
-        tags.sort_by_cached_key(|one| Reverse((Version::as_release(one.tag.as_str()), one.pushed)));
+        tags.sort_by_cached_key(|one| Reverse((order.rank(one.tag.as_str()), one.pushed)));
         let Some(last) = tags.iter().max_by_key(|one| one.pushed) else { continue };
         let pushed = last.pushed;
         let newest = last.tag.clone();

@@ -26,6 +26,13 @@ fn the_release_follows_every_change_of_the_tags() -> Result<()> {
             client.push("lists/deep/app", pushed, &image, Way::Put).await?;
             release_is(release).await?;
         }
+        for (pushed, release) in [("1.13.0-login", "v1.12.0"), ("2026.12.10", "v1.12.0"), ("2026.12.9", "2026.12.10")] {
+            client.push("lists/deep/app", pushed, &image, Way::Put).await?;
+            release_is(release).await?;
+        }
+        for tag in ["1.13.0-login", "2026.12.9", "2026.12.10"] {
+            client.delete(&format!("/v2/lists/deep/app/manifests/{tag}")).await?.expect(&[202])?;
+        }
         client.delete("/v2/lists/deep/app/manifests/v1.12.0").await?.expect(&[202])?;
         release_is("v2.0.0-rc.1").await?;
         let own = page(&client, "/ui/repositories/lists/deep/app", 200).await?;
