@@ -1,6 +1,6 @@
 //! How a container starts, the annotations of its image, and the manifest as it is written.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -8,12 +8,13 @@ use serde_json::Value;
 use super::{ImagePage, LINES_MAX, first_of};
 use crate::pages::ui::{self, Icon, Tone, limited};
 
-/// The settings that are shown, each with its name for people.
-const SETTINGS: [(&str, &str); 9] = [
+/// The usual settings, each with its name for people.
+const SETTINGS: [(&str, &str); 10] = [
     ("Cmd", "Command"),
     ("Entrypoint", "Entry point"),
     ("Env", "Environment"),
     ("ExposedPorts", "Ports"),
+    ("Healthcheck", "Health check"),
     ("Labels", "Labels"),
     ("StopSignal", "Stop signal"),
     ("User", "User"),
@@ -24,15 +25,25 @@ const SETTINGS: [(&str, &str); 9] = [
 /// The largest manifest that is shown as it is written, in bytes.
 const RAW_MAX: usize = 32 << 10;
 
+/// A field of a configuration, or one of its several values.
+pub(super) struct ConfigLine<'a> {
+    pub(super) field: &'a str,
+    /// Which value of the field this is, such as the name of a variable.
+    pub(super) key: String,
+    /// The value, after its key if it has one.
+    pub(super) text: String,
+}
+
 /// Whether an image has settings or annotations.
 pub(super) fn applies(page: &ImagePage<'_>) -> bool {
-    let config = &page.shown().config["config"];
-    SETTINGS.iter().any(|(key, _)| !config[key].is_null()) || annotations(page).next().is_some()
+    let settings = page.shown().config["config"].as_object();
+    settings.is_some_and(|settings| !settings.values().all(is_unset)) || annotations(page).next().is_some()
 }
 
 /// The tab with the settings and the annotations.
 pub(super) fn tab(page: &ImagePage<'_>) -> Markup {
-    let settings = Vec::from_iter(lines(&page.shown().config));
+    let mut settings = lines(&page.shown().config["config"]);
+    settings.sort_by(|one, other| (one.field, &one.key).cmp(&(other.field, &other.key)));
     let annotations = Vec::from_iter(annotations(page));
     html! {
         @if !settings.is_empty() { (settings_card(&settings)) }
@@ -50,12 +61,12 @@ fn annotations<'a>(page: &'a ImagePage<'_>) -> impl Iterator<Item = (&'a str, &'
     page.image.manifest.annotations.iter().chain(below)
 }
 
-fn settings_card(settings: &[(&'static str, String)]) -> Markup {
+fn settings_card(settings: &[ConfigLine<'_>]) -> Markup {
     let shown = &settings[..settings.len().min(LINES_MAX)];
     let content = html! {
-        dl { @for group in shown.chunk_by(|one, other| one.0 == other.0) {
-            dt { (group[0].0) }
-            dd { @for (_, value) in group { p { code { bdi { (limited(value)) } } } } }
+        dl { @for group in shown.chunk_by(|one, other| one.field == other.field) {
+            dt { (field_name(group[0].field)) }
+            dd { @for line in group { p { code.verbatim { bdi { (line.text) } } } } }
         } }
         (first_of(shown.len(), settings.len()))
     };
@@ -65,8 +76,8 @@ fn settings_card(settings: &[(&'static str, String)]) -> Markup {
 fn annotations_card(annotations: &[(&str, &str)]) -> Markup {
     let head = html! { th { "Name" } th { "Value" } };
     let rows = html! { @for (name, value) in annotations.iter().take(LINES_MAX) { tr {
-        td.wrap { code { bdi { (limited(name)) } } }
-        td.wrap { bdi { (limited(value)) } }
+        td.wrap { code { bdi { (name) } } }
+        td.wrap { bdi { (value) } }
     } } };
     let content = html! {
         (ui::flowing_table("Annotations", &head, &rows))
@@ -90,28 +101,57 @@ pub(super) fn manifest_tab(document: &Value) -> Markup {
     ui::empty(Icon::File, "The manifest is too long for this page", &html! {})
 }
 
-/// Each setting with its value. Those that contain several values have a line for each.
-pub(super) fn lines(config: &Value) -> BTreeSet<(&'static str, String)> {
-    let mut lines = BTreeSet::new();
-    for (key, name) in SETTINGS {
-        match &config["config"][key] {
-            Value::Null => {}
-            Value::String(text) if text.is_empty() => {}
-            Value::String(text) => drop(lines.insert((name, text.clone()))),
-            Value::Array(values) if key == "Env" => {
-                lines.extend(values.iter().map(|value| (name, value.as_str().unwrap_or_default().to_owned())));
+/// The name of a field for people. A long one ends with an ellipsis, because a table may repeat it in every row.
+pub(super) fn field_name(field: &str) -> Markup {
+    let name = SETTINGS.iter().find(|(key, _)| *key == field).map_or(field, |(_, name)| name);
+    html! { bdi { (limited(name)) @if limited(name) != name { "…" } } }
+}
+
+/// Every field of an object that is set. Those that contain several values have a line for each.
+pub(super) fn lines(object: &Value) -> Vec<ConfigLine<'_>> {
+    let mut lines = Vec::new();
+    for (field, value) in object.as_object().into_iter().flatten().filter(|(_, value)| !is_unset(value)) {
+        let mut add = |key: &str, text: String| lines.push(ConfigLine { field, key: key.to_owned(), text });
+        match value {
+            Value::Array(variables) if field == "Env" => {
+                for variable in variables.iter().map(as_text) {
+                    add(variable.split('=').next().unwrap_or_default(), variable.clone());
+                }
             }
-            Value::Object(values) => {
-                let line = |(key, value): (&String, &Value)| match value.as_str() {
-                    Some(value) => (name, format!("{key}={value}")),
-                    None => (name, key.clone()),
-                };
-                lines.extend(values.iter().map(line));
+            Value::Array(entries) if entries.iter().all(Value::is_object) => {
+                for (number, entry) in (1_usize..).zip(entries) {
+                    add(&format!("{number:09}"), format!("{number}. {entry}"));
+                }
             }
-            other => drop(lines.insert((name, other.to_string()))),
+            Value::Object(members) => {
+                for (key, member) in members {
+                    add(key, member_text(field, key, member));
+                }
+            }
+            other => add("", as_text(other)),
         }
     }
     lines
+}
+
+fn is_unset(value: &Value) -> bool {
+    value.is_null() || value == ""
+}
+
+fn member_text(field: &str, key: &str, value: &Value) -> String {
+    let is_duration = field == "Healthcheck" && ["Interval", "Timeout", "StartPeriod", "StartInterval"].contains(&key);
+    match value.as_u64() {
+        Some(nanoseconds) if is_duration => {
+            format!("{key}={}", humantime::format_duration(Duration::from_nanos(nanoseconds)))
+        }
+        // Ports and volumes are keys without a value.
+        _ if value.as_object().is_some_and(serde_json::Map::is_empty) => key.to_owned(),
+        _ => format!("{key}={}", as_text(value)),
+    }
+}
+
+fn as_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 #[cfg(test)]
@@ -122,18 +162,23 @@ mod tests {
 
     #[test]
     fn a_setting_with_several_values_has_a_line_for_each() {
-        let config = json!({"config": {
-            "Env": ["A=1", "B=2"], "Cmd": ["sh", "-c"], "User": "", "WorkingDir": "/srv",
-            "Labels": {"version": "1"}, "ExposedPorts": {"80/tcp": {}},
-        }});
+        let settings = json!({
+            "Env": ["A=1", "B=2"], "Cmd": ["sh", "-c"], "User": "", "Entrypoint": null, "Unheard": true,
+            "Labels": {"version": "1"}, "ExposedPorts": {"80/tcp": {}}, "steps": [{"by": "make"}],
+            "Healthcheck": {"Interval": 30_000_000_000_u64, "Retries": 3},
+        });
         let expected = [
-            ("Command", "[\"sh\",\"-c\"]"),
-            ("Environment", "A=1"),
-            ("Environment", "B=2"),
-            ("Labels", "version=1"),
-            ("Ports", "80/tcp"),
-            ("Working directory", "/srv"),
+            "Env A=1",
+            "Env B=2",
+            r#"Cmd ["sh","-c"]"#,
+            "Unheard true",
+            "Labels version=1",
+            "ExposedPorts 80/tcp",
+            r#"steps 1. {"by":"make"}"#,
+            "Healthcheck Interval=30s",
+            "Healthcheck Retries=3",
         ];
-        assert_eq!(lines(&config), expected.map(|(name, value)| (name, value.to_owned())).into());
+        let found = Vec::from_iter(lines(&settings).iter().map(|line| format!("{} {}", line.field, line.text)));
+        assert_eq!(found, expected);
     }
 }

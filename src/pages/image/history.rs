@@ -1,9 +1,10 @@
 //! The images that a tag has pointed at, and the page of a deleted tag.
 
 use flotilla_raft::{Tag, TagVersion};
-use flotilla_storage::{Digest, StorageError};
+use flotilla_storage::Digest;
 use maud::{Markup, html};
 
+use super::nearby::NearbyImages;
 use super::{RequestedImage, folded_commands};
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
@@ -14,24 +15,17 @@ use crate::pages::ui::{self, Heading, Icon, Tone};
 /// How many versions of a tag are shown.
 const VERSIONS_MAX: usize = 20;
 
-/// How many tags are suggested for a comparison.
-const SUGGESTED_MAX: usize = 100;
-
 /// The tab with the history of the tag, and the form that compares it with another.
-pub(super) async fn tab(named: &RequestedImage<'_>) -> Result<Markup, HttpError> {
+pub(super) async fn tab(named: &RequestedImage<'_>, image: Digest) -> Result<Markup, HttpError> {
     let Some(tag) = &named.tag else {
         return Ok(ui::empty(Icon::Clock, "Only tags have a history", &html! { p { "A digest never changes." } }));
     };
     let repository = named.repository.clone();
     let own = tag.clone();
-    let (history, others) = blocking_http(move || {
-        let mut others = repository.tags(None, SUGGESTED_MAX)?;
-        others.retain(|other| *other != own && other.companion_of().is_none());
-        Ok::<_, StorageError>((repository.tag_history(&own, None, VERSIONS_MAX)?, others))
-    })
-    .await?;
+    let history = blocking_http(move || repository.tag_history(&own, None, VERSIONS_MAX)).await?;
+    let nearby = NearbyImages::read(named.node, named.request, named.repository, named.reference, image).await?;
     Ok(html! {
-        @if !others.is_empty() { (compare_form(named, &others)) }
+        @if !nearby.tags.is_empty() { (nearby.form(named.repository, named.reference, "")) }
         (versions(named, tag, &history))
     })
 }
@@ -61,15 +55,6 @@ pub(super) async fn of_deleted_tag(named: &RequestedImage<'_>) -> Result<Option<
         (ui::note(Tone::Warning, "This tag was deleted."))
         (versions(named, tag, &history))
     }))
-}
-
-fn compare_form(named: &RequestedImage<'_>, others: &[Tag]) -> Markup {
-    html! { form.filters method="get" action=(addresses::of_repository(named.repository)) {
-        input type="hidden" name="image" value=(named.reference);
-        label { "Compare with another tag" input name="with" list="tags" required; }
-        datalist #tags { @for tag in others { option value=(tag) {} } }
-        button { "Compare" }
-    } }
 }
 
 /// The versions of a tag, each with its revision and the newest first.

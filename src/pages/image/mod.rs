@@ -6,6 +6,7 @@ mod compare;
 mod configuration;
 mod history;
 mod layers;
+mod nearby;
 mod overview;
 mod reports;
 mod stored;
@@ -61,15 +62,16 @@ struct ImagePage<'a> {
     full_name: String,
 }
 
-/// An image by a tag or a digest, or its comparison with another one if the query has `with`.
+/// An image by a tag or a digest, or its comparison with another one if the query has `with`. If that is empty, the
+/// other one is the previous version.
 pub(super) async fn show(
     node: &Node,
     request: &HttpRequest,
     repository: Repository,
     reference: &str,
 ) -> Result<HttpResponse, HttpError> {
-    if let Some(other) = query(request, "with").filter(|other| !other.is_empty()) {
-        return compare::show(node, request, repository, [reference, other.trim()]).await;
+    if let Some(other) = query(request, "with") {
+        return compare::show(node, request, repository, reference, other.trim()).await;
     }
     let client = client(request)?;
     let freshness = node.catch_up().await?;
@@ -101,7 +103,7 @@ pub(super) async fn show(
         ImageTab::Layers => layers::tab(&page).await?,
         ImageTab::Configuration => configuration::tab(&page),
         ImageTab::Attachments => attachments::tab(&page.inspection, named.now_ms),
-        ImageTab::History => history::tab(&named).await?,
+        ImageTab::History => history::tab(&named, page.image.digest).await?,
         ImageTab::Manifest => configuration::manifest_tab(&page.image.document),
     };
     let content = html! {

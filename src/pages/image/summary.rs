@@ -76,7 +76,10 @@ fn buttons(page: &ImagePage<'_>) -> Markup {
     if let Some(tag) = &named.tag {
         actions.push(PageAction::DeleteTags { repository: repository.clone(), tags: vec![tag.clone()] });
     }
-    html! { @for action in &actions { (named.offers.button(action)) } }
+    html! {
+        a.button href={ (addresses::of_image(repository, named.reference)) "&with=" } { "Compare with previous" }
+        @for action in &actions { (named.offers.button(action)) }
+    }
 }
 
 fn figures(page: &ImagePage<'_>) -> Markup {

@@ -2,17 +2,17 @@
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use chaos_tests::client::Way;
+use chaos_tests::client::{Client, Way};
 use chaos_tests::image::{OCI_MANIFEST, descriptor, sha256};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::page;
 use crate::access::on_protected_node;
 use crate::fixture::add;
 
-fn archive(files: &[(&str, &str)]) -> Result<Bytes> {
+pub(super) fn archive(files: &[(&str, &str)]) -> Result<Bytes> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
     for (name, text) in files {
         let mut header = tar::Header::new_gnu();
@@ -22,24 +22,37 @@ fn archive(files: &[(&str, &str)]) -> Result<Bytes> {
     Ok(archive.into_inner()?.finish()?.into())
 }
 
+/// Returns the digest of the chart.
+pub(super) async fn push_chart(
+    client: &Client,
+    repository: &str,
+    tag: &str,
+    metadata: &Value,
+    files: &Bytes,
+) -> Result<String> {
+    let config = Bytes::from(metadata.to_string());
+    for blob in [&config, files] {
+        client.push_blob(repository, blob, Way::Put).await?;
+    }
+    let manifest = json!({
+        "schemaVersion": 2, "mediaType": OCI_MANIFEST,
+        "config": descriptor("application/vnd.cncf.helm.config.v1+json", &config),
+        "layers": [descriptor("application/vnd.cncf.helm.chart.content.v1.tar+gzip", files)],
+    });
+    let manifest = Bytes::from(manifest.to_string());
+    client.put_manifest(repository, tag, OCI_MANIFEST, manifest.clone()).await?.expect(&[201])?;
+    Ok(sha256(&manifest))
+}
+
 #[test]
 fn a_chart_shows_its_readme_and_its_values_until_it_is_blocked() -> Result<()> {
     on_protected_node(async |cluster, root| {
-        let config = Bytes::from(json!({"name": "shop", "version": "1.2.3", "appVersion": "4.5.6"}).to_string());
+        let metadata = json!({"name": "shop", "version": "1.2.3", "appVersion": "4.5.6"});
         let files = archive(&[
             ("shop/values.yaml", "replicas: <three>"),
             ("shop/README.md", "# Installing\n\n<script>alert(1)</script>"),
         ])?;
-        for blob in [&config, &files] {
-            root.push_blob("team/chart", blob, Way::Put).await?;
-        }
-        let manifest = json!({
-            "schemaVersion": 2, "mediaType": OCI_MANIFEST,
-            "config": descriptor("application/vnd.cncf.helm.config.v1+json", &config),
-            "layers": [descriptor("application/vnd.cncf.helm.chart.content.v1.tar+gzip", &files)],
-        });
-        let manifest = Bytes::from(manifest.to_string());
-        root.put_manifest("team/chart", "v1", OCI_MANIFEST, manifest.clone()).await?.expect(&[201])?;
+        let digest = push_chart(root, "team/chart", "v1", &metadata, &files).await?;
 
         let reader = cluster.client().logged_in("reader", &add(cluster, &["user", "add", "reader"]).await?);
         let tab =
@@ -52,7 +65,6 @@ fn a_chart_shows_its_readme_and_its_values_until_it_is_blocked() -> Result<()> {
         ensure!(tab("values").await?.contains("replicas: &lt;three&gt;"));
         ensure!(!tab("layers").await?.contains("Created by"));
 
-        let digest = sha256(&manifest);
         root.apply(&format!("{{kind: block, name: b, image: '{digest}', reason: CVE-1, digests: ['{digest}']}}"))
             .await?;
         for name in ["overview", "values"] {

@@ -2,6 +2,7 @@
 
 mod actions;
 mod administration;
+mod compare;
 mod image;
 mod lists;
 mod search;
@@ -63,7 +64,7 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
             ensure!(cluster.contains("n1") && cluster.contains("n3") && cluster.contains("Leader"), "{cluster}");
             ensure!(cluster.contains("Manifests pushed in the last hour") && cluster.contains("<rect"), "{cluster}");
             ensure!(cluster.contains("The charts begin when a node starts: n1 ("), "{cluster}");
-            for missing in ["?image=v9", "?image=v9&with=v1", "?image=v1&with=../x", "?image=%3Cb%3E"] {
+            for missing in ["?image=v9", "?image=v9&with=v1", "?image=%3Cb%3E"] {
                 let none = page(&client, &format!("/ui/repositories/browser/app{missing}"), 404).await?;
                 ensure!(none.contains("Not found") && !none.contains("<b>"), "{none}");
             }
