@@ -31,7 +31,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
         ],
     ),
     ("Documents", &["documents", "hooks"]),
-    ("Authentication and audit", &["token", "account", "revocations", "access", "audit"]),
+    ("Authentication and audit", &["token", "account", "robots", "revocations", "access", "audit"]),
     ("Admission and blocks", &["admission", "blocks", "running", "scanner", "clusters"]),
     ("Retention and garbage collection", &["retention", "gc"]),
     ("Cluster and nodes", &["cluster", "nodes", "scrub"]),
