@@ -1,10 +1,8 @@
 //! The HTTP API that says what a deletion of tags, images or a repository would mean.
 
 use actix_web::{HttpRequest, HttpResponse, post, web};
-use flotilla_raft::json::Object;
 use serde::{Deserialize, Serialize};
 
-use super::documents::refused;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::registry::maintenance::PlannedDeletion;
@@ -33,8 +31,7 @@ pub(super) async fn preview_deletion(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
-    let Object::<PlannedDeletion>(deletion) = serde_json::from_slice(&body).map_err(refused)?;
+    let deletion: PlannedDeletion = node.read_json(&request, payload, BODY_MAX).await?;
     Ok(HttpResponse::Ok().json(DeletionPreview { warnings: warnings(&node, &request, deletion).await? }))
 }
 

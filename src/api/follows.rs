@@ -1,11 +1,9 @@
 //! The HTTP API for the sites that this one follows.
 
 use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
-use flotilla_raft::json::Object;
 use flotilla_raft::{DocumentKind, DocumentName};
 use serde::{Deserialize, Serialize};
 
-use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
@@ -160,8 +158,7 @@ pub(super) async fn restore_roles(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (body, _memory) = node.read_body(&request, payload, ROLES_MAX).await?;
-    let Object(roles) = serde_json::from_slice(&body).map_err(refused)?;
+    let roles = node.read_json(&request, payload, ROLES_MAX).await?;
     node.second_sites.restore_roles(roles).await?;
     Ok(HttpResponse::NoContent().finish())
 }

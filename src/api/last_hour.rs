@@ -43,6 +43,6 @@ pub(crate) async fn all(node: &Node) -> Result<BTreeMap<NodeId, NodeReport>, Htt
     let members = node.consensus.members();
     let this = node.consensus.node_id();
     let others = members.iter().filter(|member| member.id != this && node.consensus.reachable(member.id));
-    let reports = others.map(async |member| Some((member.id, node.peers.report(member, SOON).await.ok()?)));
+    let reports = others.map(async |member| Some((member.id, node.peers.read(member, "/report", SOON).await.ok()?)));
     Ok(futures::future::join_all(reports).await.into_iter().flatten().chain([(this, own(node).await?)]).collect())
 }

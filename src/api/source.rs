@@ -21,7 +21,6 @@ use crate::documents::access::Permission;
 use crate::documents::account_changes;
 use crate::documents::block::Block;
 use crate::documents::follow::scope;
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::{client, query, query_all};
 use crate::node::Node;
@@ -100,7 +99,7 @@ async fn check_request_at_any_level(node: &Node, request: &HttpRequest) -> Resul
     if asked.accounts && !view.client().may(Permission::FollowAccounts, None) {
         let message =
             format!("{} may not copy the accounts: that needs the permission follow-accounts", view.client().name());
-        return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+        return Err(HttpError::forbidden(message));
     }
 
     node.consensus.read_barrier().await?;
@@ -176,8 +175,7 @@ pub(super) async fn json_body<T: DeserializeOwned + Send + 'static>(
     payload: web::Payload,
     limit: u64,
 ) -> Result<(T, impl Sized + use<T>), HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(request, payload, limit, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(request, payload, limit).await?;
     let reserved = node.oci.memory_for(body.len() * PARSE_MEMORY).await?;
     let Object::<T>(value) = blocking_http(move || serde_json::from_slice(&body).map_err(refused)).await?;
     Ok((value, reserved))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
 use flotilla_raft::command::{ImportedTag, RestoreAction};
-use flotilla_raft::json::{Object, objects};
+use flotilla_raft::json::objects;
 use flotilla_raft::{Command, Condition, Refusal, TagChange, actor};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
@@ -107,9 +107,7 @@ pub(super) async fn transact(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
-    let Object(transaction): Object<Transaction> = serde_json::from_slice(&body).map_err(refused)?;
-    let Transaction { changes, dry_run } = transaction;
+    let Transaction { changes, dry_run } = node.read_json(&request, payload, BODY_MAX).await?;
     let originals = Vec::from_iter(changes.iter().filter_map(|change| change.original));
     if !originals.is_empty() && changes.iter().any(|change| change.original.is_none() || change.digest.is_none()) {
         return Err(refused("if one change has `original`, all need it, and a digest"));
@@ -268,6 +266,8 @@ fn odd_condition() -> HttpError {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_raft::json::Object;
+
     use super::*;
 
     fn read(json: &str) -> Result<Vec<TagChange>, String> {

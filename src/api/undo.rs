@@ -3,7 +3,6 @@
 mod irreversible;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, get, post, web};
-use flotilla_raft::json::Object;
 use flotilla_raft::{Actor, RepositoryName, UnchangedRepository};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
@@ -112,8 +111,7 @@ pub(super) async fn undo_changes(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
-    let Object::<UndoRequest>(asked) = serde_json::from_slice(&body).map_err(refused)?;
+    let asked: UndoRequest = node.read_json(&request, payload, BODY_MAX).await?;
     let notes = OperationNotes::of(&request);
     notes.set_dry_run(asked.dry_run);
     node.consensus.read_barrier().await?;

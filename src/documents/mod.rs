@@ -153,6 +153,11 @@ impl PartialEq for Document {
 #[error("{0}")]
 pub(crate) struct InvalidDocument(String);
 
+/// A mistake at a place in a document, such as `rules[2].who`.
+fn invalid(place: impl Display, reason: impl Display) -> InvalidDocument {
+    InvalidDocument(format!("{place}: {reason}"))
+}
+
 /// Why a change of documents cannot be made.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChangeError {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::demand::{Attested, Demand, short_type};
 use super::exception::{Exception, WrittenException};
 use super::image_pattern::{Pattern, namespace};
+use super::invalid;
 use super::protection::{Protection, by_field};
 use super::scan_limit::{END_OF_LIFE, ScanLimit, WrittenScanLimit, written_limit};
 #[cfg(test)]
@@ -275,18 +276,18 @@ impl Policy {
         at_most(policy.namespaces.len(), "namespaces")?;
         at_most(policy.rules.len(), "rules")?;
         if policy.namespaces.is_empty() {
-            return Err(refused("namespaces", "is empty, so the policy would apply to no namespace"));
+            return Err(invalid("namespaces", "is empty, so the policy would apply to no namespace"));
         }
         let namespaces = policy.namespaces.iter().enumerate();
         let namespaces = namespaces
             .map(|(number, pattern)| {
-                namespace(pattern, is_new).map_err(|error| refused(format_args!("namespaces[{number}]"), error))
+                namespace(pattern, is_new).map_err(|error| invalid(format_args!("namespaces[{number}]"), error))
             })
             .collect::<Result<_, _>>()?;
         let unpinned = policy.unpinned.unwrap_or_default();
         at_most(unpinned.len(), "unpinned")?;
         let unpinned = unpinned.iter().enumerate().map(|(number, pattern)| {
-            service_accounts(pattern).map_err(|error| refused(format_args!("unpinned[{number}]"), error))
+            service_accounts(pattern).map_err(|error| invalid(format_args!("unpinned[{number}]"), error))
         });
         let unpinned = unpinned.collect::<Result<_, _>>()?;
         let rules = policy.rules.into_iter().enumerate();
@@ -424,13 +425,13 @@ impl CompiledRule {
     fn new(number: usize, rule: Rule, is_new: bool) -> Result<Self, InvalidDocument> {
         let place = format!("rules[{number}]");
         if rule.images.is_empty() {
-            return Err(refused(format_args!("{place}.images"), "is empty, so the rule would apply to no image"));
+            return Err(invalid(format_args!("{place}.images"), "is empty, so the rule would apply to no image"));
         }
         at_most(rule.images.len(), format_args!("{place}.images"))?;
         let images = rule.images.iter().enumerate();
         let images = images
             .map(|(number, text)| {
-                Pattern::parse(text, is_new).map_err(|error| refused(format_args!("{place}.images[{number}]"), error))
+                Pattern::parse(text, is_new).map_err(|error| invalid(format_args!("{place}.images[{number}]"), error))
             })
             .collect::<Result<_, _>>()?;
         let mut scanned = None;
@@ -443,7 +444,7 @@ impl CompiledRule {
                 }
                 let max_age_ms = required.max_age.as_deref().map(duration::parse).transpose();
                 let max_age_ms =
-                    max_age_ms.map_err(|error| refused(format_args!("{place}.verb.require.max_age"), error))?;
+                    max_age_ms.map_err(|error| invalid(format_args!("{place}.verb.require.max_age"), error))?;
                 let Requirements { exists, digest, immutable_tag, signed, attested, .. } = required;
                 let demands = signed.map(Demand::signed).into_iter().chain(attested.map(Demand::attested));
                 let demands: Vec<_> = demands
@@ -456,18 +457,18 @@ impl CompiledRule {
                     && demands.is_empty()
                     && scanned.is_none()
                 {
-                    return Err(refused(format_args!("{place}.verb.require"), "must contain at least one requirement"));
+                    return Err(invalid(format_args!("{place}.verb.require"), "must contain at least one requirement"));
                 }
                 let max_age_ms = max_age_ms.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
                 if max_age_ms == Some(0) {
-                    return Err(refused(format_args!("{place}.verb.require.max_age"), "must be greater than 0"));
+                    return Err(invalid(format_args!("{place}.verb.require.max_age"), "must be greater than 0"));
                 }
                 CompiledVerb::Require { exists, digest, immutable_tag, max_age_ms, demands }
             }
         };
         let name = rule.name.filter(|name| !name.trim().is_empty());
         if name.as_ref().is_some_and(|name| name.chars().count() > NAME_MAX || name.chars().any(char::is_control)) {
-            return Err(refused(
+            return Err(invalid(
                 format_args!("{place}.name"),
                 format_args!("must be a single line of at most {NAME_MAX} characters"),
             ));
@@ -481,7 +482,7 @@ impl CompiledRule {
         if scanned.is_none()
             && let Some(number) = exceptions.iter().position(|exception| exception.findings.is_some())
         {
-            return Err(refused(
+            return Err(invalid(
                 format_args!("{place}.except[{number}].findings"),
                 "is only for a rule that requires `scanned`",
             ));
@@ -507,11 +508,7 @@ fn service_accounts(pattern: &str) -> Result<GlobMatcher, String> {
 }
 
 fn at_most(count: usize, place: impl fmt::Display) -> Result<(), InvalidDocument> {
-    if count > LIST_MAX { Err(refused(place, format_args!("has more than {LIST_MAX} entries"))) } else { Ok(()) }
-}
-
-fn refused(place: impl fmt::Display, reason: impl fmt::Display) -> InvalidDocument {
-    InvalidDocument(format!("{place}: {reason}"))
+    if count > LIST_MAX { Err(invalid(place, format_args!("has more than {LIST_MAX} entries"))) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The document `settings/default`: the settings of the whole registry.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::alias::{Alias, check_alias};
+use super::invalid;
 use super::protection::{Protection, by_field};
 use super::registry_names::RegistryNames;
 use super::scan_settings::ScanSettings;
@@ -314,10 +314,6 @@ impl Settings {
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn invalid(place: impl fmt::Display, reason: impl fmt::Display) -> InvalidDocument {
-    InvalidDocument(format!("{place}: {reason}"))
 }
 
 /// Checks `GROUP/RESOURCE` and the JSON pointer (RFC 6901) to the pod template.

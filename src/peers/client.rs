@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use crate::process::outgoing::header;
 use crate::process::request_id;
 
 /// How long to wait for a connection before the caller tries another peer.
@@ -27,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const LONG_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for a request that does not read or write blobs.
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for a peer to look through all its files.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -240,8 +241,7 @@ impl PeerClient {
         start: bool,
     ) -> Result<Status, PeerError> {
         let method = if start { Method::POST } else { Method::GET };
-        let answer = self.send(peer, self.control.request(method, self.url(peer, format_args!("/scrub")))).await?;
-        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
+        self.json(peer, self.control.request(method, self.url(peer, format_args!("/scrub")))).await
     }
 
     /// A page of the records in the peer's audit log that match a query and are within a scope.
@@ -252,8 +252,7 @@ impl PeerClient {
         scope: &impl serde::Serialize,
     ) -> Result<T, PeerError> {
         let request = self.control.post(self.url(peer, format_args!("/audit/page?{query}")));
-        let answer = self.send(peer, request.json(scope).timeout(CONTROL_TIMEOUT)).await?;
-        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
+        self.json(peer, request.json(scope).timeout(CONTROL_TIMEOUT)).await
     }
 
     /// Offers records of changes, and returns which ones the peer has.
@@ -263,72 +262,7 @@ impl PeerClient {
         offer: &impl serde::Serialize,
     ) -> Result<T, PeerError> {
         let request = self.control.post(self.url(peer, format_args!("/audit/changes")));
-        let answer = self.send(peer, request.json(offer).timeout(CONTROL_TIMEOUT)).await?;
-        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
-    }
-
-    /// The settings of the peer that all nodes should share.
-    pub(crate) async fn settings<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
-        self.read(peer, "/settings", limit).await
-    }
-
-    /// When other Kubernetes clusters last reported, as far as the peer knows.
-    pub(crate) async fn reports<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
-        self.read(peer, "/reporters", limit).await
-    }
-
-    /// The zone that the peer should have, and its room for blobs.
-    pub(crate) async fn zone<T: DeserializeOwned>(&self, peer: &Member) -> Result<T, PeerError> {
-        self.read(peer, "/zone", CONTROL_TIMEOUT).await
-    }
-
-    /// When the peer last heard from other sites.
-    pub(crate) async fn contacts<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
-        self.read(peer, "/contacts", limit).await
-    }
-
-    /// What the peer knows about the scanner.
-    pub(crate) async fn scanning<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
-        self.read(peer, "/scanning", limit).await
-    }
-
-    /// The workers of the leader that keep failing.
-    pub(crate) async fn worker_failures<T: DeserializeOwned>(
-        &self,
-        leader: &Member,
-        limit: Duration,
-    ) -> Result<T, PeerError> {
-        self.read(leader, "/worker-failures", limit).await
-    }
-
-    /// The problems and tasks of the peer.
-    pub(crate) async fn health<T: DeserializeOwned>(
-        &self,
-        peer: &Member,
-        counts: bool,
-        limit: Duration,
-    ) -> Result<T, PeerError> {
-        self.read(peer, &format!("/health?counts={counts}"), limit).await
-    }
-
-    /// The files that documents name and the peer cannot use, once it has applied a revision.
-    pub(crate) async fn unusable_files<T: DeserializeOwned>(
-        &self,
-        peer: &Member,
-        revision: u64,
-        limit: Duration,
-    ) -> Result<T, PeerError> {
-        self.read(peer, &format!("/unusable-files/{revision}"), limit).await
-    }
-
-    /// Whether the peer is about to stop.
-    pub(crate) async fn is_leaving(&self, peer: &Member, limit: Duration) -> Result<bool, PeerError> {
-        self.read(peer, "/leaving", limit).await
-    }
-
-    /// What the peer reports about its last hour.
-    pub(crate) async fn report<T: DeserializeOwned>(&self, peer: &Member, limit: Duration) -> Result<T, PeerError> {
-        self.read(peer, "/report", limit).await
+        self.json(peer, request.json(offer).timeout(CONTROL_TIMEOUT)).await
     }
 
     /// Makes the peer fetch a manifest from the upstream of a repository.
@@ -385,10 +319,19 @@ impl PeerClient {
         Self::any_status(owner, request).await
     }
 
-    async fn read<T: DeserializeOwned>(&self, peer: &Member, path: &str, limit: Duration) -> Result<T, PeerError> {
+    /// Gets what the peer reports at a path of `server/peer_api`.
+    pub(crate) async fn read<T: DeserializeOwned>(
+        &self,
+        peer: &Member,
+        path: &str,
+        limit: Duration,
+    ) -> Result<T, PeerError> {
         let request = self.control.get(self.url(peer, format_args!("{path}"))).timeout(limit);
-        let answer = self.send(peer, request).await?;
-        answer.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
+        self.json(peer, request).await
+    }
+
+    async fn json<T: DeserializeOwned>(&self, peer: &Member, request: RequestBuilder) -> Result<T, PeerError> {
+        self.send(peer, request).await?.json().await.map_err(|source| PeerError::Unreachable { node: peer.id, source })
     }
 
     async fn any_status(peer: &Member, request: RequestBuilder) -> Result<Response, PeerError> {
@@ -464,10 +407,6 @@ pub(crate) const CHECKSUMS_HEADER: &str = "flotilla-checksums";
 
 /// The response header with a number of files.
 pub(crate) const COUNT_HEADER: &str = "flotilla-count";
-
-fn header(response: &Response, name: &str) -> Option<u64> {
-    response.headers().get(name)?.to_str().ok()?.parse().ok()
-}
 
 fn promised_by(peer: &Member, response: Response) -> Result<u64, PeerError> {
     header(&response, PROMISED_HEADER).ok_or(PeerError::Refused { node: peer.id, status: response.status() })

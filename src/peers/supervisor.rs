@@ -176,7 +176,7 @@ impl Supervisor {
             }
             let members = self.consensus.members();
             let Some(leader) = members.iter().find(|member| Some(member.id) == leader) else { continue };
-            match self.peers.worker_failures(leader, ASK_EVERY).await {
+            match self.peers.read(leader, "/worker-failures", ASK_EVERY).await {
                 Ok(failures) => *self.failures.lock() = failures,
                 // What it said last still counts.
                 Err(error) => {

@@ -3,11 +3,13 @@
 //! They trust the certificate authorities of the system. A machine may have none, which must not keep it from servers that use
 //! plain HTTP or an authority of their own.
 
+use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use flotilla_raft::network::ConnectionFailure;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Certificate, Client, ClientBuilder};
+use reqwest::header::AsHeaderName;
+use reqwest::{Certificate, Client, ClientBuilder, Response};
 
 use crate::values::timestamp::to_second;
 use crate::values::url;
@@ -54,6 +56,11 @@ pub(crate) fn explain(failure: &ConnectionFailure) -> String {
         ConnectionFailure::NotValidYet(Some(second)) => format!("{failure}, only from {}", to_second(*second)),
         _ => failure.to_string(),
     }
+}
+
+/// The value of a header of a response, if it is valid.
+pub(crate) fn header<T: FromStr>(response: &Response, name: impl AsHeaderName) -> Option<T> {
+    response.headers().get(name)?.to_str().ok()?.parse().ok()
 }
 
 /// Looks up names, and refuses those with a link-local address.

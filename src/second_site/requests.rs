@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::SecondSites;
 use super::protocol::name_hash;
 use crate::http::checked;
-use crate::http::error::{Code, HttpError, blocking_http};
+use crate::http::error::{HttpError, blocking_http};
 use crate::http::route::Route;
 
 /// A request that reads from a followed repository.
@@ -78,7 +78,7 @@ impl SecondSites {
             let message = format!(
                 "{account} {verb} an account of the other site, and one login must not erase both: use {other}the cluster secret"
             );
-            return Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, message));
+            return Err(HttpError::forbidden(message));
         }
 
         loop {

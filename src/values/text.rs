@@ -76,6 +76,14 @@ pub(crate) fn list(text: &str) -> Vec<&str> {
     bare(text).split(',').map(bare).filter(|element| !element.is_empty()).collect()
 }
 
+/// Parses a number that consists only of digits, unlike `+5` or ` 5`. One that is too large becomes the maximum.
+pub(crate) fn digits(text: &str) -> Option<u64> {
+    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    Some(text.parse().unwrap_or(u64::MAX))
+}
+
 /// Returns `1 manifest` or `2 manifests`.
 pub(crate) fn counted<N: Display + PartialEq + From<u8>>(count: N, what: &str) -> String {
     format!("{count} {what}{}", if count == N::from(1) { "" } else { "s" })

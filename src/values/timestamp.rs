@@ -3,11 +3,20 @@
 use std::cell::RefCell;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use actix_web::http::header::HttpDate;
 use flotilla_raft::clock::AHEAD_MAX_MS;
 
 /// The time since the Unix epoch, by the clock of this machine.
 pub(crate) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The pause that a header `Retry-After` asks for, in seconds or with a date; zero if the date has passed.
+pub(crate) fn retry_after(header: &str) -> Option<Duration> {
+    if let Ok(seconds) = header.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    Some(SystemTime::from(header.parse::<HttpDate>().ok()?).duration_since(SystemTime::now()).unwrap_or_default())
 }
 
 /// The time of [`now`] in milliseconds.

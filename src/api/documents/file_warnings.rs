@@ -58,7 +58,11 @@ async fn ask(node: &Node, member: &Member, revision: u64) -> FileAnswer {
     if !node.consensus.reachable(member.id) {
         return FileAnswer::Silent;
     }
-    match node.peers.unusable_files::<Option<Vec<UnusableFile>>>(member, revision, CHECK_TIMEOUT).await {
+    match node
+        .peers
+        .read::<Option<Vec<UnusableFile>>>(member, &format!("/unusable-files/{revision}"), CHECK_TIMEOUT)
+        .await
+    {
         Ok(Some(files)) => FileAnswer::Checked(files),
         Ok(None) | Err(_) => FileAnswer::Silent,
     }

@@ -33,7 +33,6 @@ use crate::documents::revocations::shown_text;
 use crate::documents::source::is_empty_list;
 use crate::documents::teams::Teams;
 use crate::documents::{CHANGE_MAX, Document, footprint, parse_stored};
-use crate::http::body::read_body;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
@@ -213,10 +212,9 @@ pub(super) async fn documents_or_none(
     payload: web::Payload,
     may_be_none: bool,
 ) -> Result<Vec<Document>, HttpError> {
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(request, payload, CHANGE_MAX as u64, node.config.body_timeout, &mut memory).await;
+    let body = node.read_body(request, payload, CHANGE_MAX as u64).await;
     let too_large = || format!("the documents have more than {CHANGE_MAX} bytes: apply them in several parts");
-    let body = body.map_err(|error| error.if_too_large(too_large))?;
+    let (body, _share) = body.map_err(|error| error.if_too_large(too_large))?;
     let memory = node.oci.memory_to_read(body.len()).await?;
     let is_form = request.content_type() == "application/x-www-form-urlencoded";
     let is_restored = Restore::of(request)?.is_some();
@@ -264,7 +262,7 @@ async fn get_document(
     let needed = if is_account(&name) { Permission::Admin } else { Permission::Audit };
     let teams = client(&request)?.confined_to(needed);
     if teams.as_ref().is_some_and(Teams::is_empty) {
-        return Err(owners::denied("only administrators can read accounts"));
+        return Err(HttpError::forbidden("only administrators can read accounts"));
     }
     let freshness = node.catch_up().await?;
     let revision = wanted_revision(&node, &request).await?;
@@ -382,8 +380,7 @@ async fn roll_document_back(
 ) -> Result<HttpResponse, HttpError> {
     let name = name(path)?;
     let expected = revision::expected(&request)?;
-    let mut memory = node.oci.bodies.share();
-    let body = read_body(&request, payload, ROLLBACK_MAX, node.config.body_timeout, &mut memory).await?;
+    let (body, _memory) = node.read_body(&request, payload, ROLLBACK_MAX).await?;
     let Object(DocumentRollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"revision\": N}}: {error}")))?;
     let terms = Terms { expected, revives_secrets: revives(&request), ..Terms::default() };

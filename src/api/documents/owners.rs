@@ -30,13 +30,9 @@ impl From<OwnershipError> for HttpError {
     fn from(error: OwnershipError) -> Self {
         match error {
             OwnershipError::Storage(error) => error.into(),
-            OwnershipError::Refused(reason) => denied(reason),
+            OwnershipError::Refused(reason) => HttpError::forbidden(reason),
         }
     }
-}
-
-pub(super) fn denied(reason: impl Into<String>) -> HttpError {
-    HttpError::new(StatusCode::FORBIDDEN, Code::Denied, reason.into())
 }
 
 /// Asks a question about the documents of some teams, on a blocking thread.
@@ -60,7 +56,7 @@ pub(super) async fn check_readable(node: &Node, teams: &Teams, name: &DocumentNa
     ask(node, teams, move |ownership| match name.kind() {
         _ if ownership.has(&name)? => Ok(()),
         DocumentKind::Robot => Err(HttpError::not_found(Code::Unsupported, ownership.not_theirs(&name))),
-        _ => Err(denied(ownership.not_theirs(&name))),
+        _ => Err(HttpError::forbidden(ownership.not_theirs(&name))),
     })
     .await
 }
@@ -112,7 +108,7 @@ pub(super) async fn change(
     terms: Terms,
 ) -> Result<Vec<ChangedDocument>, HttpError> {
     if terms.origin.is_backup() || terms.revives_secrets {
-        return Err(denied("only administrators can restore a backup or revive tokens"));
+        return Err(HttpError::forbidden("only administrators can restore a backup or revive tokens"));
     }
     let turn = CHANGING.lock().await;
     for _ in 0..ATTEMPTS_MAX {
@@ -145,7 +141,7 @@ async fn attempt(
         move |ownership: &Ownership<'_>| {
             // The site that leads may have removed this owner, and a token that is revoked here would be revoked there, too.
             if ownership.registry.follows()?.iter().any(FollowRecord::awaits_accounts) {
-                return Err(denied("another site has taken over: make this change there"));
+                return Err(HttpError::forbidden("another site has taken over: make this change there"));
             }
             let forgotten = ownership.check(&put, &deleted)?;
             for name in put.iter().map(|document| &document.name).chain(&deleted) {
@@ -191,7 +187,7 @@ async fn check_nothing_new_at_replica(node: &Node, changes: &[ChangedDocument]) 
     let registry = node.consensus.registry().clone();
     let records = blocking_http(move || Ok::<_, HttpError>(registry.follows()?)).await?;
     if records.iter().any(FollowRecord::receives_accounts) {
-        return Err(denied(
+        return Err(HttpError::forbidden(
             "this site copies its accounts from another one: create robots, access rules and retention rules there",
         ));
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, post, web};
-use flotilla_raft::json::{Object, objects};
+use flotilla_raft::json::objects;
 use flotilla_raft::{Command, Condition, Refusal, TagChange};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
@@ -115,8 +115,7 @@ pub(super) async fn promote(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
-    let Object(promotions) = serde_json::from_slice(&body).map_err(refused)?;
+    let promotions = node.read_json(&request, payload, BODY_MAX).await?;
     let promoted = promote_images(&node, &request, promotions, &[]).await?;
     Ok(at_revision(promoted.revision, Freshness::Current, &promoted))
 }

@@ -1,13 +1,14 @@
 //! Why another registry does not provide something, and whose fault that is.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{HeaderValue, HttpDate, RETRY_AFTER};
+use actix_web::http::header::{HeaderValue, RETRY_AFTER};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
 use crate::http::error::{Code, HttpError};
+use crate::values::timestamp::retry_after;
 
 /// What a failure concerns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,11 +126,7 @@ impl RemoteError {
 
     /// How long the registry wants no requests, if it says so.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
-        let text = self.retry_after.as_ref()?;
-        text.parse().ok().map(Duration::from_secs).or_else(|| {
-            let until = SystemTime::from(text.parse::<HttpDate>().ok()?);
-            Some(until.duration_since(SystemTime::now()).unwrap_or_default())
-        })
+        retry_after(self.retry_after.as_ref()?)
     }
 
     /// Whether waiting for this long would be in vain. Docker Hub names no time, and counts pulls over hours.

@@ -4,9 +4,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::error::RemoteError;
-use super::response::{ANSWER_MAX, header, read};
+use super::response::{ANSWER_MAX, read};
 use super::sending::RemoteClient;
 use crate::documents::upstreams::Upstream;
+use crate::process::outgoing::header;
 
 /// The largest page of a list, in bytes. Each artifact comes with the configuration of its image.
 const PAGE_BYTES: usize = 64 << 20;

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use reqwest::Response;
 use reqwest::header::CONTENT_TYPE;
 
-use super::response::{header, remaining_pulls};
+use super::response::remaining_pulls;
 use super::{Fault, RemoteError};
 use crate::documents::upstreams::Upstream;
+use crate::process::outgoing::header;
 
 /// How long a failure counts if no client causes another one.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60 * 60);

@@ -17,11 +17,12 @@ use reqwest::header::{
 };
 use reqwest::{Method, Response, StatusCode};
 
-use super::response::{causes, header, read};
+use super::response::{causes, read};
 use super::sending::RemoteRequest;
 use super::{Fault, RemoteClient, RemoteError};
 use crate::documents::upstreams::{DOCKER_HUB_URL, Upstream};
 use crate::http::DOCKER_CONTENT_DIGEST;
+use crate::process::outgoing::header;
 use crate::registry::image::Manifest;
 use crate::registry::oci::extract::Reference;
 

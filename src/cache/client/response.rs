@@ -1,18 +1,18 @@
 //! Reads the responses of other registries, with limits.
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft::network::ConnectionFailure;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use reqwest::header::{AsHeaderName, RETRY_AFTER};
+use reqwest::header::RETRY_AFTER;
 use reqwest::{Response, StatusCode};
 
 use super::RemoteError;
 use super::proxies;
 use crate::documents::upstreams::Upstream;
 use crate::process::outgoing;
+use crate::process::outgoing::header;
 use crate::values::lenient;
 
 /// How long a registry may take to begin its response, and to continue it.
@@ -23,11 +23,6 @@ pub(super) const ANSWER_MAX: usize = 64 << 10;
 
 /// How much of an error's text is repeated to clients, in characters.
 const REASON_MAX: usize = 200;
-
-/// The value of a header, if it is valid.
-pub(super) fn header<T: FromStr>(answer: &Response, name: impl AsHeaderName) -> Option<T> {
-    answer.headers().get(name)?.to_str().ok()?.parse().ok()
-}
 
 /// The number of pulls that Docker Hub still allows. It writes `76;w=21600`.
 pub(super) fn remaining_pulls(answer: &Response) -> Option<u64> {

@@ -2,15 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use actix_web::http::header::HttpDate;
 use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::network::ConnectionFailure;
 use percent_encoding::percent_decode_str;
-use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Response, Url};
 use ring::hmac;
@@ -22,7 +21,7 @@ use crate::documents::authorities;
 use crate::documents::hook::{Destination, Hook};
 use crate::process::blocking::blocking;
 use crate::process::outgoing::{self, NoLinkLocal};
-use crate::values::timestamp::now;
+use crate::values::timestamp::{now, retry_after};
 use crate::values::{secret_file, url};
 
 /// How long a receiver may take for one request.
@@ -132,9 +131,9 @@ impl Sender {
             failed(format!("{}. {advice}", outgoing::explain(&failure)))
         })?;
         let status = response.status();
-        let retry_after = retry_after(&response);
-        let location = header_text(&response, LOCATION);
-        let challenge = header_text(&response, WWW_AUTHENTICATE).unwrap_or_default();
+        let retry_after = outgoing::header::<String>(&response, RETRY_AFTER).and_then(|header| retry_after(&header));
+        let location = outgoing::header::<String>(&response, LOCATION);
+        let challenge = outgoing::header::<String>(&response, WWW_AUTHENTICATE).unwrap_or_default();
         // The body is read after a success as well, because the connection could not be reused otherwise.
         let response_body = read_beginning(response).await;
         if status.is_success() {
@@ -293,20 +292,6 @@ fn has_proxy(url: &Url) -> bool {
 fn is_page(body: &str) -> bool {
     let beginning = body.trim_start().to_ascii_lowercase();
     beginning.starts_with("<!doctype html") || beginning.starts_with("<html")
-}
-
-fn header_text(response: &Response, name: HeaderName) -> Option<String> {
-    Some(response.headers().get(name)?.to_str().ok()?.to_owned())
-}
-
-/// The pause that the `Retry-After` header asks for, which is either a number of seconds or a date.
-fn retry_after(response: &Response) -> Option<Duration> {
-    let value = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
-    if let Ok(seconds) = value.parse::<u64>() {
-        return Some(Duration::from_secs(seconds));
-    }
-    let date = value.parse::<HttpDate>().ok()?;
-    SystemTime::from(date).duration_since(SystemTime::now()).ok()
 }
 
 /// Reads a response body until it ends, fails, or has reached [`RESPONSE_MAX`] bytes.

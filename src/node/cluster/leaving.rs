@@ -92,7 +92,7 @@ impl Departure {
 
 /// Whether a node says that it is not leaving.
 async fn stays(peers: &PeerClient, member: &Member) -> bool {
-    matches!(peers.is_leaving(member, ANSWER_TIMEOUT).await, Ok(false))
+    matches!(peers.read(member, "/leaving", ANSWER_TIMEOUT).await, Ok(false))
 }
 
 /// The other voters that answer pings, and do their work.

@@ -68,7 +68,7 @@ impl MemberSettings {
         let reported = if member.id == consensus.node_id() {
             Ok(shared(config))
         } else {
-            peers.settings(member, REPORT_TIMEOUT).await
+            peers.read(member, "/settings", REPORT_TIMEOUT).await
         };
         let Ok(settings) = reported else { return };
         self.0.lock().insert(member.id, (pong.process, settings));

@@ -20,6 +20,7 @@ use uuid::Uuid;
 use crate::blobs::{Blobs, placement};
 use crate::http::readiness::Readiness;
 use crate::kubernetes::Installation;
+use crate::peers::client::CONTROL_TIMEOUT;
 use crate::process::backoff::Backoff;
 use crate::process::blocking::blocking;
 use crate::process::problems::{Problem, ProblemKind};
@@ -255,7 +256,7 @@ impl Zones {
             if member.id == self.blobs.consensus().node_id() {
                 self.report().await.ok()
             } else if self.blobs.consensus().reachable(member.id) {
-                self.blobs.peers().zone(member).await.ok()
+                self.blobs.peers().read(member, "/zone", CONTROL_TIMEOUT).await.ok()
             } else {
                 None
             }

@@ -147,7 +147,7 @@ async fn look(node: &Data<Node>, nodes: &[NodeStatus]) -> Result<Vec<Problem>, S
 }
 
 async fn ask(node: &Node, member: &Member, counts: bool) -> Health {
-    match node.peers.health(member, counts, NODE_TIMEOUT).await {
+    match node.peers.read(member, &format!("/health?counts={counts}"), NODE_TIMEOUT).await {
         Ok(health) => health,
         Err(_) => {
             let name = &member.record.name;

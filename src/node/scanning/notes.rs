@@ -37,8 +37,8 @@ impl NodeNotes {
         let own = node.consensus.node_id();
         let members = node.consensus.members();
         let others = members.iter().filter(|member| member.id != own && node.consensus.reachable(member.id));
-        let asked =
-            others.map(|member| async { Some((member.id, node.peers.scanning(member, ANSWER_WITHIN).await.ok()?)) });
+        let asked = others
+            .map(|member| async { Some((member.id, node.peers.read(member, "/scanning", ANSWER_WITHIN).await.ok()?)) });
         let mut all = BTreeMap::from_iter(join_all(asked).await.into_iter().flatten());
         all.insert(own, Self::own(node));
         all

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use actix_web::http::StatusCode;
 use flotilla_raft::{DocumentKind, DocumentName};
 
 use super::step::{ActionStep, invalid};
@@ -44,7 +43,7 @@ impl<'a> TeamDocuments<'a> {
     /// Refuses with 403 if a document comes from Git or from another site, even for an administrator.
     pub(super) fn check_changeable(&self, name: &DocumentName) -> Result<(), HttpError> {
         match self.managed_elsewhere.get(name) {
-            Some(reason) => Err(HttpError::new(StatusCode::FORBIDDEN, Code::Denied, reason.as_str())),
+            Some(reason) => Err(HttpError::forbidden(reason.as_str())),
             None => Ok(()),
         }
     }

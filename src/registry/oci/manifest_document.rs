@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use flotilla_raft::Annotations;
 use flotilla_raft::json::Object;
 use flotilla_storage::Digest;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::values::json::RawJson;
+use crate::values::syntax::present;
 use unambiguous::Flaw;
 
 pub(super) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -257,11 +258,6 @@ fn check_absent(name: &str, value: Option<&RawValue>, kind: &str) -> Result<(), 
 
 fn is_given(value: Option<&RawValue>) -> bool {
     value.is_some_and(|value| value.get() != "null")
-}
-
-/// Deserializes a field as `Some` even if its value is `null`.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
-    Deserialize::deserialize(deserializer).map(Some)
 }
 
 /// The fields of images and indexes. Each is parsed when it is needed. `null` counts as absent.

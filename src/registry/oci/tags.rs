@@ -13,6 +13,7 @@ use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::request::query;
 use crate::http::revision::answer;
 use crate::registry::view::{Repository, View};
+use crate::values::text::digits;
 
 /// The most entries on one page.
 const PAGE_MAX: usize = 10_000;
@@ -115,11 +116,7 @@ impl Page {
 
 /// Parses a number of entries, and limits it to one page. Only digits are accepted, not `+5` or ` 5`.
 fn parse_limit(text: &str) -> Option<usize> {
-    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    // Digits only fail to parse if the number is too large.
-    Some(text.parse::<usize>().unwrap_or(PAGE_MAX).min(PAGE_MAX))
+    Some(digits(text)?.min(PAGE_MAX as u64) as usize)
 }
 
 /// The `Link` to the page after `last` (RFC 5988). It is only a path, so that the client stays on the host that it

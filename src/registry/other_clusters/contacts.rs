@@ -172,7 +172,7 @@ impl Contacts {
         let others = members.iter().filter(|it| it.id != self.consensus.node_id() && self.consensus.reachable(it.id));
         let asked = others.map(|member| async move {
             let began = Instant::now();
-            let known: KnownContacts = self.peers.contacts(member, ANSWER_WITHIN).await.ok()?;
+            let known: KnownContacts = self.peers.read(member, "/contacts", ANSWER_WITHIN).await.ok()?;
             Some((began, known))
         });
         for (began, known) in futures::future::join_all(asked).await.into_iter().flatten() {

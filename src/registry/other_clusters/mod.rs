@@ -167,7 +167,7 @@ impl Reporters {
             let others = members
                 .iter()
                 .filter(|member| member.id != self.consensus.node_id() && self.consensus.reachable(member.id));
-            let asked = others.map(|member| self.peers.reports::<HeardReports>(member, EXCHANGE_EVERY));
+            let asked = others.map(|member| self.peers.read::<HeardReports>(member, "/reporters", EXCHANGE_EVERY));
             let answers = futures::future::join_all(asked).await;
             for heard in answers.into_iter().flatten() {
                 for (name, ticket) in heard {

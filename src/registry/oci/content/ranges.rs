@@ -1,5 +1,6 @@
 //! `Range` headers (RFC 9110, section 14).
 
+use crate::values::text::digits;
 use std::ops::Range;
 
 /// The most ranges in one request. podman requests up to 1,024 of a zstd:chunked layer.
@@ -56,9 +57,9 @@ impl RangeSpec {
     fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.split_once('-')?;
         match (first, last) {
-            ("", length) => Some(Self::Suffix(number(length)?)),
-            (first, "") => Some(Self::From { first: number(first)?, last: None }),
-            (first, last) => Some(Self::From { first: number(first)?, last: Some(number(last)?) }),
+            ("", length) => Some(Self::Suffix(digits(length)?)),
+            (first, "") => Some(Self::From { first: digits(first)?, last: None }),
+            (first, last) => Some(Self::From { first: digits(first)?, last: Some(digits(last)?) }),
         }
     }
 
@@ -72,14 +73,6 @@ impl RangeSpec {
         };
         (range.start < range.end).then_some(range)
     }
-}
-
-/// Parses digits. A number that does not fit is larger than any content.
-fn number(text: &str) -> Option<u64> {
-    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    Some(text.parse().unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
