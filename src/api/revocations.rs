@@ -24,16 +24,16 @@ const BODY_MAX: u64 = 512 << 10;
 
 /// What has been revoked for some accounts.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct EndedAccounts {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = EndedAccounts))]
+pub(crate) struct RevokedAccounts {
     /// By name. A page without any is the last.
-    pub(crate) accounts: Vec<EndedAccount>,
+    pub(crate) accounts: Vec<RevokedAccount>,
 }
 
 /// What has been revoked for one account.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct EndedAccount {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = EndedAccount))]
+pub(crate) struct RevokedAccount {
     /// `user/NAME`, `robot/NAME`, `user/ISSUER/NAME`, `issuer/NAME` for all users of an issuer, or `revocations/default` if the
     /// account is not known.
     pub(crate) account: String,
@@ -48,7 +48,7 @@ pub(crate) struct EndedAccount {
     pub(crate) disabled: Vec<String>,
 }
 
-impl EndedAccount {
+impl RevokedAccount {
     fn new(account: String, record: &RevocationRecord, disabled: &BTreeSet<Fingerprint>) -> Self {
         let revoked = if record.revoked_ms > 0 { Some(revocation_time(record.revoked_ms)) } else { None };
         let fingerprints = record.fingerprints.iter().map(ToString::to_string).collect();
@@ -76,7 +76,7 @@ impl EndedAccount {
 /// Lists the revocations, and the fingerprints of passwords and tokens that have been revoked.
 #[cfg_attr(test, utoipa::path(
     params(("after" = Option<String>, Query, description = "The last account of the previous page")),
-    responses((status = 200, body = EndedAccounts)),
+    responses((status = 200, body = RevokedAccounts)),
 ))]
 #[get("/api/v1/revocations")]
 pub(super) async fn list_revocations(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -86,13 +86,13 @@ pub(super) async fn list_revocations(node: web::Data<Node>, request: HttpRequest
     let records = account_changes::records_after(&node.consensus, after).await?;
     let disabled = node.consensus.registry().disabled_secrets()?;
     let accounts =
-        records.into_iter().map(|(account, record)| EndedAccount::new(account, &record, &disabled)).collect();
-    Ok(at_revision(revision, freshness, &EndedAccounts { accounts }))
+        records.into_iter().map(|(account, record)| RevokedAccount::new(account, &record, &disabled)).collect();
+    Ok(at_revision(revision, freshness, &RevokedAccounts { accounts }))
 }
 
 /// Adds one page of revocations and fingerprints, as from a backup. Those that exist stay.
 #[cfg_attr(test, utoipa::path(
-    request_body(content = EndedAccounts),
+    request_body(content = RevokedAccounts),
     responses(
         (status = 200, body = AccountChanged),
         (status = 400, description = "An entry is invalid"),
@@ -105,7 +105,7 @@ pub(super) async fn add_revocations(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
-    let Object(EndedAccounts { accounts }) = serde_json::from_slice(&body)
+    let Object(RevokedAccounts { accounts }) = serde_json::from_slice(&body)
         .map_err(|error| refused(format_args!("expected {{\"accounts\": […]}}: {error}")))?;
     let mut records = RevocationRecords::new();
     let mut disabled = Vec::new();

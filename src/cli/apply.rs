@@ -435,8 +435,7 @@ impl Apply {
             query.push(("path", path.clone()));
         }
         let fill = |request: RequestBuilder| request.body(body.to_owned()).query(&query);
-        let response = self.node.open(Method::POST, "/api/v1/documents/sync", fill).await?;
-        api::accepted(response).await
+        self.node.send(Method::POST, "/api/v1/documents/sync", fill).await
     }
 
     /// Prints what changes. Returns whether that should be confirmed.

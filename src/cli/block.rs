@@ -21,6 +21,7 @@ use crate::documents::block::{self, Block, BlockTarget, has_registry, one_image}
 use crate::documents::image_reference::{lone_digest, without_scheme};
 use crate::documents::scanner::SCANNER;
 use crate::http::FLOTILLA_REVISION;
+use crate::process::outgoing::header;
 use crate::registry::image::Platform;
 use crate::terminal::confirm;
 use crate::terminal::output::{complain, counted, say};
@@ -170,9 +171,8 @@ impl BlockCommand {
         }
         query.extend([("image", self.image.clone()), ("quick", is_quick.to_string())]);
         let fill = |request: RequestBuilder| request.query(&query);
-        let answer = self.node.open(Method::GET, "/api/v1/blocks/plan", fill).await?;
-        let response = api::accepted(answer).await?;
-        let revision = response.headers().get(FLOTILLA_REVISION.as_str()).and_then(|it| it.to_str().ok()?.parse().ok());
+        let response = self.node.send(Method::GET, "/api/v1/blocks/plan", fill).await?;
+        let revision = header(&response, FLOTILLA_REVISION.as_str());
         Ok(BlockPlan { revision: revision.unwrap_or(0), ..response.json().await? })
     }
 

@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use serde_json::json;
 
 use super::console::Terminal;
 use super::options::{Format, NoQuestion};
@@ -140,7 +139,7 @@ impl ExportArguments {
             node: self.node,
             console: &Terminal,
         };
-        show_export(api::run(export.run())?, self.format)
+        show_export(&api::run(export.run())?, self.format)
     }
 }
 
@@ -159,16 +158,9 @@ impl ExportCommand {
 }
 
 /// Prints the result of an export. An incomplete one makes the exit status 3.
-fn show_export(exported: Exported, format: Format) -> anyhow::Result<ExitCode> {
-    let Exported { revision, blobs, written_bytes, lost, pruned, is_stale, has_withheld } = exported;
-    format.report(&json!({
-        "revision": revision,
-        "blobs": blobs,
-        "written_bytes": written_bytes,
-        "lost": lost,
-        "pruned": pruned,
-        "stale": is_stale,
-    }))?;
+fn show_export(exported: &Exported, format: Format) -> anyhow::Result<ExitCode> {
+    format.report(exported)?;
+    let Exported { lost, is_stale, has_withheld, .. } = *exported;
     if is_stale {
         complain("the node has no quorum, so this export may lack the newest changes: name other nodes with --url");
     }
@@ -215,15 +207,9 @@ fn row(export: &ListedExport) -> [String; 6] {
 
 impl Verify {
     async fn run(self) -> anyhow::Result<ExitCode> {
-        let Verification { archive, blobs, damaged, missing, unreadable, bad_indexes, doubtful } =
-            backup::verify(&self.archive, &Terminal).await?;
-        self.format.report(&json!({
-            "blobs": blobs,
-            "damaged": damaged,
-            "missing": missing,
-            "unreadable": unreadable,
-            "bad_indexes": bad_indexes,
-        }))?;
+        let verification = backup::verify(&self.archive, &Terminal).await?;
+        self.format.report(&verification)?;
+        let Verification { archive, blobs, damaged, missing, unreadable, bad_indexes, doubtful } = verification;
         say(format_args!("Read {}; {} damaged, {} missing.", counted(blobs, "blob"), damaged.len(), missing.len()));
         missing.iter().take(NAMED_MAX).for_each(|digest| complain(format_args!("{archive} lacks {digest}")));
         if !missing.is_empty() {

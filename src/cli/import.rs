@@ -142,7 +142,7 @@ impl ImportArguments {
                 node: self.node,
                 console: &Terminal,
             };
-            show(&import.run().await?, self.dry_run, self.format)
+            show(&import.run().await?, self.format)
         })
     }
 }
@@ -152,27 +152,20 @@ fn ask() -> LocalBoxFuture<'static, anyhow::Result<()>> {
 }
 
 /// Prints the result of an import. Conflicts and missing content make the exit status 1.
-fn show(imported: &Imported, dry_run: bool, format: Format) -> anyhow::Result<ExitCode> {
-    let Imported { manifests, changed_tags, conflicts, replaced_documents, is_complete } = imported;
+fn show(imported: &Imported, format: Format) -> anyhow::Result<ExitCode> {
+    let conflicts = &imported.conflicts;
     conflicts.iter().for_each(complain);
     if !conflicts.is_empty() {
         let were_not = match conflicts.len() {
-            _ if dry_run => "would not be",
+            _ if imported.dry_run => "would not be",
             1 => "was not",
             _ => "were not",
         };
         let conflicts = counted(conflicts.len(), "tag");
         complain(format_args!("{conflicts} {were_not} changed. Use --overwrite to change such tags"));
     }
-    format.report(&serde_json::json!({
-        "manifests": manifests,
-        "changed_tags": changed_tags,
-        "conflicts": conflicts,
-        "replaced_documents": replaced_documents,
-        "complete": is_complete,
-        "dry_run": dry_run,
-    }))?;
-    Ok(if conflicts.is_empty() && *is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    format.report(imported)?;
+    Ok(if conflicts.is_empty() && imported.complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn source(text: &str) -> Result<String, &'static str> {

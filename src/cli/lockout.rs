@@ -4,12 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_raft::actor::OPERATOR;
 use flotilla_raft::{Actor, DocumentKind, DocumentName};
-use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 
 use crate::api::account::Profile;
 use crate::api::documents::ListedVersion;
 use crate::client::api::Node;
+use crate::client::documents::text_at;
 use crate::documents::access::{ADMINS, AccessRules, Permission, subjects};
 use crate::documents::account::{Robot, User, is_account};
 use crate::documents::delegation::has_teams;
@@ -108,8 +108,7 @@ async fn in_force(node: &Node, versions: &[ListedVersion], name: Option<&Documen
     let Some(version) = versions.iter().find(|version| Some(&version.document) == name) else {
         return Some(String::new());
     };
-    let path = format!("/api/v1/documents/{}?revision={}", version.document, version.revision);
-    node.send(Method::GET, &path, |request| request).await.ok()?.text().await.ok()
+    text_at(node, &version.document, version.revision).await.ok()
 }
 
 /// The hash of what the command sends as its password.

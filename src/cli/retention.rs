@@ -109,8 +109,8 @@ impl Plan {
         rules.iter().flat_map(|rules| &rules.flaw).for_each(|flaw| complain(format_args!("warning: {flaw}")));
         let body = crate::documents::join(rules.into_iter().map(|rules| rules.text));
         let fill = |request: reqwest::RequestBuilder| request.body(body);
-        let response = self.query.node.open(Method::POST, "/api/v1/retention/preview", fill).await?;
-        self.query.show(&api::accepted(response).await?.json().await?, preview)
+        let response = self.query.node.send(Method::POST, "/api/v1/retention/preview", fill).await?;
+        self.query.show(&response.json().await?, preview)
     }
 }
 

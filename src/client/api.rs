@@ -476,6 +476,35 @@ impl Node {
         accepted(self.open_request(request).await?).await
     }
 
+    /// Like [`Self::send`], but tells whether a repeated request may succeed.
+    pub(crate) async fn attempt(
+        &self,
+        method: Method,
+        path: &str,
+        fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Response, Failure> {
+        succeeded(self.open(method, path, fill).await.map_err(Failure::Temporary)?).await
+    }
+
+    /// Repeats a request [for a while](with_retries), and parses its response; `None` if that has one of the `absent` statuses.
+    pub(crate) async fn json_with_retries<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        fill: impl Fn(RequestBuilder) -> RequestBuilder,
+        absent: &[StatusCode],
+    ) -> anyhow::Result<Option<T>> {
+        with_retries(async || {
+            let response = self.open(method.clone(), path, |request| fill(request).timeout(RETRY_TIMEOUT)).await;
+            let response = response.map_err(Failure::Temporary)?;
+            if absent.contains(&response.status()) {
+                return Ok(None);
+            }
+            succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
+        })
+        .await
+    }
+
     /// Gets a JSON document, and the path of the next page if there is one.
     ///
     /// # Errors
@@ -486,8 +515,7 @@ impl Node {
 
     /// Like [`Self::get`], but tells whether a repeated request may succeed.
     pub(crate) async fn page<T: DeserializeOwned>(&self, path: &str) -> Result<(T, Option<String>), Failure> {
-        let answer = self.open(Method::GET, path, |request| request).await;
-        let answer = succeeded(answer.map_err(Failure::Temporary)?).await?;
+        let answer = self.attempt(Method::GET, path, |request| request).await?;
         let next = answer.headers().get("link").and_then(|link| link.to_str().ok()).and_then(next_of);
         let bytes = answer.bytes().await.map_err(|error| Failure::Temporary(error.without_url().into()))?;
         let parsed = serde_json::from_slice(&bytes)

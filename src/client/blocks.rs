@@ -1,8 +1,8 @@
 //! Adds blocks. The node merges them with those in force.
 
-use reqwest::Method;
+use reqwest::{Method, RequestBuilder};
 
-use super::api::{self, Failure, Node};
+use super::api::{self, Node};
 use crate::api::documents::DocumentChanges;
 
 /// The path that adds a block. `seen` is a revision at which the active one with its name stopped nothing more. A node that
@@ -13,9 +13,7 @@ pub(crate) fn path(seen: u64) -> String {
 
 /// Sends a block to a [`path`]. The same text changes nothing, so it is sent again while a leader is elected.
 pub(crate) async fn add(node: &Node, path: &str, text: &str) -> anyhow::Result<DocumentChanges> {
-    let response = api::with_retries(async || {
-        let response = node.open(Method::PUT, path, |request| request.body(text.to_owned())).await;
-        api::succeeded(response.map_err(Failure::Temporary)?).await
-    });
+    let fill = |request: RequestBuilder| request.body(text.to_owned());
+    let response = api::with_retries(async || node.attempt(Method::PUT, path, fill).await);
     Ok(response.await?.json().await?)
 }

@@ -10,7 +10,7 @@ use crate::api::audit::AuditRecords;
 use crate::api::documents::unconfirmed::replica_warning;
 use crate::api::follows::FollowList;
 use crate::cli::options::{NoQuestion, Query};
-use crate::client::api::{self, Node};
+use crate::client::api::Node;
 use crate::documents::account::is_name;
 use crate::terminal::output::complain;
 
@@ -57,8 +57,8 @@ async fn revoke_own(query: &Query, profile: &Profile) -> anyhow::Result<()> {
     let node = &query.node;
     let user = Actor::parse(&profile.name).user();
     let name = user.unwrap_or(&profile.name);
-    let response = node.open(Method::POST, "/api/v1/account/revoke", |request| request).await?;
-    let done: OwnRevocation = api::accepted(response).await?.json().await?;
+    let response = node.send(Method::POST, "/api/v1/account/revoke", |request| request).await?;
+    let done: OwnRevocation = response.json().await?;
     query.show(&done, |_| format!("revoked all tokens and sessions of {name}"))?;
     tell_unconfirmed(&done.unconfirmed, "them");
     done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::admission::scan_verdict::ScanVerdict;
 use crate::api::scanner::ScannerStatus;
 use crate::cli::options::Query;
-use crate::client::api::{self, Failure};
+use crate::client::api;
 use crate::terminal::output::{counted, progress, table};
 use crate::values::{duration, escape, timestamp};
 
@@ -59,10 +59,8 @@ impl WaitForScan {
         let fill = |request: RequestBuilder| {
             request.query(&[("image", Some(image)), ("namespace", self.namespace.as_deref())])
         };
-        let response = api::with_retries(async || {
-            let sent = self.query.node.open(Method::GET, "/api/v1/scanner/verdict", fill).await;
-            api::succeeded(sent.map_err(Failure::Temporary)?).await
-        });
+        let response =
+            api::with_retries(async || self.query.node.attempt(Method::GET, "/api/v1/scanner/verdict", fill).await);
         Ok(response.await?.json().await?)
     }
 }

@@ -209,8 +209,7 @@ async fn post(
     let mut attempts = 0;
     let report = api::with_retries(async || {
         attempts += 1;
-        let response = node.open(Method::POST, path, &fill).await;
-        let response = api::succeeded(response.map_err(Failure::Temporary)?).await?;
+        let response = node.attempt(Method::POST, path, &fill).await?;
         response.json().await.map_err(|error| Failure::Temporary(error.without_url().into()))
     });
     Ok((report.await?, attempts > 1))

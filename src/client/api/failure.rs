@@ -1,6 +1,5 @@
 //! Why requests to nodes fail, and which of them are repeated.
 
-use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use actix_web::http::header::HttpDate;
@@ -103,20 +102,13 @@ impl Failure {
 }
 
 /// The context of an error that was temporary, but lasted too long.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GaveUp {
+    #[error("gave up after a minute")]
     AfterAMinute,
     /// The registry wants no requests for longer than that.
+    #[error("stopped (run this again later to continue)")]
     AtOnce,
-}
-
-impl fmt::Display for GaveUp {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
-            Self::AfterAMinute => "gave up after a minute",
-            Self::AtOnce => "stopped (run this again later to continue)",
-        })
-    }
 }
 
 /// Returns the response if its status is a success.

@@ -1,13 +1,10 @@
 //! The notes of the cache in an archive. With them, private images stay private, public ones are served while their upstream
 //! is down, and cooldowns do not begin again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
 use flotilla_raft::{CacheNotes, RepositoryName, Sighting, UpstreamVisibility};
-use flotilla_storage::{Algorithm, Digest};
-use futures::{future, stream};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::console::Console;
@@ -34,12 +31,9 @@ pub(super) async fn export(
     if notes.count() == 0 {
         return Ok(None);
     }
-    let text = Bytes::from(serde_json::to_vec(&notes)?);
-    let digest = Digest::of(Algorithm::Sha256, &text);
-    let size = text.len() as u64;
-    archive.put_blob(&digest, size, stream::once(future::ready(Ok(text)))).await.map_err(Failure::into_error)?;
-    let annotations = BTreeMap::from([(CACHE_NOTES.to_owned(), "true".to_owned())]);
-    Ok(Some(Descriptor { media_type: BLOB.into(), digest, size, annotations }))
+    let mut entry = archive.put_entry(BLOB, serde_json::to_vec(&notes)?.into()).await?;
+    entry.annotations.insert(CACHE_NOTES.to_owned(), "true".to_owned());
+    Ok(Some(entry))
 }
 
 async fn fetch(node: &Node) -> anyhow::Result<CacheNotes> {

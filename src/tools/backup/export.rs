@@ -6,12 +6,10 @@ mod images;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
-use bytes::Bytes;
 use bytesize::ByteSize;
 use flotilla_raft::rules::glob;
 use flotilla_raft::{DocumentKind, RepositoryName};
-use flotilla_storage::{Algorithm, Digest};
-use futures::{future, stream};
+use flotilla_storage::Digest;
 use reqwest::{Method, StatusCode};
 
 use super::catalog::{Catalog, file_name};
@@ -27,7 +25,7 @@ use super::summary::{self, Contents, Outline};
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::DocumentVersions;
 use crate::api::status::ClusterStatus;
-use crate::client::api::{self, Failure, Node};
+use crate::client::api::{self, Node};
 use crate::client::documents;
 use crate::documents::block::Block;
 use crate::documents::revocations::NO_REVOCATIONS;
@@ -51,6 +49,7 @@ pub(crate) struct Export {
 }
 
 /// The result of an export.
+#[derive(serde::Serialize)]
 pub(crate) struct Exported {
     pub(crate) revision: u64,
     pub(crate) blobs: usize,
@@ -59,8 +58,10 @@ pub(crate) struct Exported {
     pub(crate) lost: usize,
     pub(crate) pruned: Option<Pruned>,
     /// Whether it comes from a node without a quorum.
+    #[serde(rename = "stale")]
     pub(crate) is_stale: bool,
     /// Whether blocked images were left out.
+    #[serde(skip)]
     pub(crate) has_withheld: bool,
 }
 
@@ -120,8 +121,7 @@ impl Export {
         if answer.status() == StatusCode::FORBIDDEN {
             return Ok(String::new());
         }
-        let answer = api::succeeded(answer).await.map_err(Failure::into_error)?;
-        Ok(answer.json::<ClusterStatus>().await?.cluster_id)
+        Ok(api::accepted(answer).await?.json::<ClusterStatus>().await?.cluster_id)
     }
 
     /// Reads the export before this one, and checks that this one may follow it.
@@ -232,14 +232,18 @@ impl Export {
         media_type: &str,
         texts: Vec<String>,
     ) -> anyhow::Result<Option<Descriptor>> {
-        let names: HashSet<String> = texts.iter().filter_map(|text| Some(Block::parse(text).ok()?.name)).collect();
-        let mut entry = put_documents(archive, media_type, texts).await?;
-        if names.is_empty() {
-            return Ok(entry);
+        if texts.is_empty() {
+            return Ok(None);
         }
-        let Some(Descriptor { annotations, .. }) = entry.as_mut() else { return Ok(entry) };
+        let names: HashSet<String> = texts.iter().filter_map(|text| Some(Block::parse(text).ok()?.name)).collect();
+        let mut entry = archive.put_entry(media_type, crate::documents::join(texts).into()).await?;
+        if names.is_empty() {
+            return Ok(Some(entry));
+        }
+        let annotations = &mut entry.annotations;
         // A backup without them is better than none.
-        let BlockedTags { mut blocks } = self.blocked_tags().await.unwrap_or_else(|error| {
+        let tags = self.node.get("/api/v1/blocks/tags").await;
+        let BlockedTags { mut blocks } = tags.map(|(tags, _)| tags).unwrap_or_else(|error| {
             self.console.warn(&format!("warning: the tags that have named blocked images are left out: {error:#}"));
             BlockedTags::default()
         });
@@ -255,11 +259,7 @@ impl Export {
             let times = BTreeMap::from_iter(versions.iter().map(|version| (version.document.name(), &version.time)));
             annotations.insert(BLOCK_TIMES.into(), serde_json::to_string(&times)?);
         }
-        Ok(entry)
-    }
-
-    async fn blocked_tags(&self) -> anyhow::Result<BlockedTags> {
-        Ok(self.node.get("/api/v1/blocks/tags").await?.0)
+        Ok(Some(entry))
     }
 
     /// Checks that the images may take the place of the previous export.
@@ -419,16 +419,4 @@ fn warn_of_unseen(previous: &Previous, listing: &Listing, console: &dyn Console)
             unseen.len()
         ));
     }
-}
-
-/// Writes documents as one blob; `None` if there are none.
-async fn put_documents(archive: &Archive, media_type: &str, texts: Vec<String>) -> anyhow::Result<Option<Descriptor>> {
-    if texts.is_empty() {
-        return Ok(None);
-    }
-    let text = Bytes::from(crate::documents::join(texts));
-    let digest = Digest::of(Algorithm::Sha256, &text);
-    let size = text.len() as u64;
-    archive.put_blob(&digest, size, stream::once(future::ready(Ok(text)))).await.map_err(Failure::into_error)?;
-    Ok(Some(Descriptor { media_type: media_type.into(), digest, size, annotations: BTreeMap::new() }))
 }

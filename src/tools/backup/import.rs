@@ -52,6 +52,7 @@ const TAGGING_EVERY: Duration = Duration::from_secs(5);
 const TAGGING_PAUSE_FACTOR: u32 = 10;
 
 /// The result of an import.
+#[derive(serde::Serialize)]
 pub(crate) struct Imported {
     pub(crate) manifests: usize,
     pub(crate) changed_tags: usize,
@@ -59,7 +60,8 @@ pub(crate) struct Imported {
     pub(crate) conflicts: Vec<String>,
     pub(crate) replaced_documents: Vec<String>,
     /// Whether all content was copied.
-    pub(crate) is_complete: bool,
+    pub(crate) complete: bool,
+    pub(crate) dry_run: bool,
 }
 
 impl Import {
@@ -75,7 +77,8 @@ impl Import {
             changed_tags: count,
             conflicts,
             replaced_documents: replaced,
-            is_complete: missing.is_empty(),
+            complete: missing.is_empty(),
+            dry_run: self.dry_run,
         })
     }
 

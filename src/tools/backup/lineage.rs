@@ -7,7 +7,6 @@ use anyhow::Context as _;
 use anyhow::bail;
 use flotilla_raft::restore::BackupId;
 use reqwest::{Method, RequestBuilder, StatusCode};
-use serde::de::DeserializeOwned;
 
 use super::catalog::{Catalog, ExportSummary};
 use super::console::Console;
@@ -17,7 +16,7 @@ use super::store::Archive;
 use crate::api::images::{ListedContent, TagOfImage};
 use crate::api::restore::ClusterLineage;
 use crate::api::tags::{TagHistory, TagVersion};
-use crate::client::api::{self, Failure, Node};
+use crate::client::api::Node;
 
 /// Where the next export belongs.
 pub(super) struct Branch {
@@ -29,23 +28,9 @@ pub(super) struct Branch {
 
 /// Asks the cluster about its history, and whether that has a mark.
 pub(super) async fn ask(node: &Node, mark: Option<&str>) -> anyhow::Result<ClusterLineage> {
-    get_if_found(node, "/api/v1/lineage", ("mark", mark)).await?.context("this is no node of Flotilla 0.17 or later")
-}
-
-async fn get_if_found<T: DeserializeOwned>(
-    node: &Node,
-    path: &str,
-    query: (&str, Option<&str>),
-) -> anyhow::Result<Option<T>> {
-    let fill = |request: RequestBuilder| request.query(&[query]).timeout(api::RETRY_TIMEOUT);
-    api::with_retries(async || {
-        let response = node.open(Method::GET, path, fill).await.map_err(Failure::Temporary)?;
-        if response.status() == StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-        api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
-    })
-    .await
+    let fill = |request: RequestBuilder| request.query(&[("mark", mark)]);
+    let lineage = node.json_with_retries(Method::GET, "/api/v1/lineage", fill, &[StatusCode::NOT_FOUND]).await?;
+    lineage.context("this is no node of Flotilla 0.17 or later")
 }
 
 /// As [`ask`], but fails if the cluster must not be backed up now.
@@ -88,8 +73,8 @@ async fn has_reused_revisions(node: &Node, archive: &Archive, export: &ExportSum
 async fn version_at(node: &Node, tag: &TagOfImage, revision: u64) -> anyhow::Result<Option<TagVersion>> {
     let TagOfImage { repository, tag, .. } = tag;
     let path = format!("/api/v1/repositories/{repository}/tags/{tag}/history");
-    let before = revision.saturating_add(1).to_string();
-    let found: Option<TagHistory> = get_if_found(node, &path, ("before", Some(&before))).await?;
+    let fill = |request: RequestBuilder| request.query(&[("before", revision.saturating_add(1))]);
+    let found: Option<TagHistory> = node.json_with_retries(Method::GET, &path, fill, &[StatusCode::NOT_FOUND]).await?;
     Ok(found.and_then(|found| found.history.into_iter().next()))
 }
 

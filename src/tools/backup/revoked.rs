@@ -11,7 +11,7 @@ use reqwest::{Method, RequestBuilder};
 use super::console::Console;
 use super::layout::{Descriptor, ENDED};
 use crate::api::documents::DocumentVersions;
-use crate::api::revocations::{EndedAccount, EndedAccounts};
+use crate::api::revocations::{RevokedAccount, RevokedAccounts};
 use crate::client::api::{self, Node};
 use crate::client::documents::texts_at;
 use crate::documents::Document;
@@ -24,13 +24,13 @@ const PATH: &str = "/api/v1/revocations";
 ///
 /// # Errors
 /// The registry does not answer, or refuses the login.
-pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<EndedAccount>> {
-    let mut all = Vec::<EndedAccount>::new();
+pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<RevokedAccount>> {
+    let mut all = Vec::<RevokedAccount>::new();
     loop {
         let after = all.last().map(|last| last.account.clone()).unwrap_or_default();
         let fill = |request: RequestBuilder| request.query(&[("after", &after)]).timeout(api::RETRY_TIMEOUT);
-        let response = node.open(Method::GET, PATH, fill).await?;
-        let EndedAccounts { accounts } = api::accepted(response).await?.json().await?;
+        let response = node.send(Method::GET, PATH, fill).await?;
+        let RevokedAccounts { accounts } = response.json().await?;
         let Some(last) = accounts.last() else { return Ok(all) };
         ensure!(last.account > after, "the registry has repeated a page of its revocations");
         all.extend(accounts);
@@ -38,9 +38,9 @@ pub(super) async fn fetch(node: &Node) -> anyhow::Result<Vec<EndedAccount>> {
 }
 
 /// What has been revoked according to an entry of an archive. `documents` are those of the entry.
-pub(super) fn read(entry: &Descriptor, documents: &[Document]) -> anyhow::Result<Vec<EndedAccount>> {
+pub(super) fn read(entry: &Descriptor, documents: &[Document]) -> anyhow::Result<Vec<RevokedAccount>> {
     let Some(text) = entry.annotations.get(ENDED) else { return Ok(Vec::new()) };
-    let mut accounts: Vec<EndedAccount> = serde_json::from_str(text).context("the archive is damaged")?;
+    let mut accounts: Vec<RevokedAccount> = serde_json::from_str(text).context("the archive is damaged")?;
     keep_valid_secrets(&mut accounts, documents);
     Ok(accounts)
 }
@@ -52,7 +52,7 @@ pub(super) fn read(entry: &Descriptor, documents: &[Document]) -> anyhow::Result
 /// The registry does not answer, or refuses the login.
 pub(super) async fn outdated_accounts(
     node: &Node,
-    revoked: &[EndedAccount],
+    revoked: &[RevokedAccount],
     documents: &[Document],
 ) -> anyhow::Result<Vec<(DocumentName, u64)>> {
     let mut found = Vec::new();
@@ -104,18 +104,17 @@ pub(super) async fn delete_outdated(node: &Node, account: &DocumentName, revisio
 ///
 /// # Errors
 /// The registry does not answer, or refuses the login.
-pub(super) async fn restore(node: &Node, accounts: Vec<EndedAccount>) -> anyhow::Result<()> {
+pub(super) async fn restore(node: &Node, accounts: Vec<RevokedAccount>) -> anyhow::Result<()> {
     for accounts in in_parts(accounts, |account| account.fingerprints.len()) {
-        let part = EndedAccounts { accounts };
-        let response = node.open(Method::PUT, PATH, |request| request.json(&part).timeout(api::RETRY_TIMEOUT)).await?;
-        api::accepted(response).await?;
+        let part = RevokedAccounts { accounts };
+        node.send(Method::PUT, PATH, |request| request.json(&part).timeout(api::RETRY_TIMEOUT)).await?;
     }
     Ok(())
 }
 
 /// A secret may have been revoked while the backup was written. The account in the backup has no other, so it must not count as revoked,
 /// unless it had stopped working before.
-fn keep_valid_secrets(accounts: &mut [EndedAccount], documents: &[Document]) {
+fn keep_valid_secrets(accounts: &mut [RevokedAccount], documents: &[Document]) {
     let documents = BTreeMap::from_iter(documents.iter().map(|document| (document.name.as_str(), document)));
     let disabled = BTreeSet::from_iter(accounts.iter().flat_map(|revoked| revoked.disabled.clone()));
     for revoked in accounts {

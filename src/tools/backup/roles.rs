@@ -15,8 +15,8 @@ const PATH: &str = "/api/v1/follow-roles";
 /// # Errors
 /// The registry does not answer, or refuses the login.
 pub(super) async fn fetch(node: &Node) -> anyhow::Result<SiteRoles> {
-    let response = node.open(Method::GET, PATH, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
-    Ok(api::accepted(response).await?.json().await?)
+    let response = node.send(Method::GET, PATH, |request| request.timeout(api::RETRY_TIMEOUT)).await?;
+    Ok(response.json().await?)
 }
 
 /// Gives a registry the roles in an entry of an archive. This has to precede the documents.

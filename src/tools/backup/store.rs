@@ -2,7 +2,7 @@
 //! one index for each export.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fmt;
 use std::path::Path as FilePath;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
-use flotilla_storage::{Digest, Hasher};
+use flotilla_storage::{Algorithm, Digest, Hasher};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
@@ -200,6 +200,20 @@ impl Archive {
             Some(writer) if self.demands_checksums.load(Ordering::Relaxed) => writer,
             _ => &self.writer,
         }
+    }
+
+    /// Writes a blob that is in memory.
+    pub(super) async fn put_content(&self, digest: &Digest, content: Bytes) -> anyhow::Result<()> {
+        let size_bytes = content.len() as u64;
+        self.put_blob(digest, size_bytes, stream::iter([Ok(content)])).await.map_err(Failure::into_error)
+    }
+
+    /// Writes what is no part of an image as a blob, and returns its entry for an index.
+    pub(super) async fn put_entry(&self, media_type: &str, content: Bytes) -> anyhow::Result<Descriptor> {
+        let digest = Digest::of(Algorithm::Sha256, &content);
+        let size = content.len() as u64;
+        self.put_content(&digest, content).await?;
+        Ok(Descriptor { media_type: media_type.into(), digest, size, annotations: BTreeMap::new() })
     }
 
     /// Stores a blob if its bytes have the expected digest. Write a document first: this finds out whether the bucket

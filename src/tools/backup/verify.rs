@@ -18,8 +18,10 @@ use crate::process::progress::{Amount, ProgressBar};
 const READS: usize = 4;
 
 /// What is wrong with an archive.
+#[derive(serde::Serialize)]
 pub(crate) struct Verification {
     /// Its name.
+    #[serde(skip)]
     pub(crate) archive: String,
     pub(crate) blobs: usize,
     pub(crate) damaged: BTreeSet<Digest>,
@@ -27,6 +29,7 @@ pub(crate) struct Verification {
     pub(crate) unreadable: BTreeSet<Digest>,
     pub(crate) bad_indexes: Vec<String>,
     /// The images of old exports that lack blobs which the registry may never have had.
+    #[serde(skip)]
     pub(crate) doubtful: BTreeSet<ImageKey>,
 }
 

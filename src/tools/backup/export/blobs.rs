@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
-use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use futures::{StreamExt as _, stream};
 use reqwest::{Method, StatusCode};
 
 use crate::client::api::{self, Failure, Node};
@@ -18,9 +18,6 @@ use crate::tools::backup::store::Archive;
 
 /// How many blobs are copied at a time.
 const COPIES: usize = 8;
-
-/// After this time without data, the connection is considered lost.
-const SILENCE: Duration = Duration::from_secs(60);
 
 /// The result of copying a blob.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,27 +39,20 @@ pub(super) async fn copy(
 ) -> anyhow::Result<Option<HashSet<Digest>>> {
     let copied = ProgressBar::start("copied", Amount::Bytes(bytes));
     let missing_since = OnceLock::new();
-    let copy = |(digest, blob): (&Digest, &(RepositoryName, u64))| {
-        let digest = *digest;
-        let blob = blob.clone();
-        let copied = &copied;
-        let missing_since = &missing_since;
-        async move { Ok((digest, copy_blob(node, archive, &blob, &digest, copied, missing_since, console).await?)) }
+    let copy = async |(digest, blob): (&Digest, &(RepositoryName, u64))| {
+        (*digest, copy_blob(node, archive, blob, digest, &copied, &missing_since, console).await)
     };
-    let all = stream::iter(blobs).map(copy).buffer_unordered(COPIES).try_fold(
-        Some(HashSet::new()),
-        |mut lost, (digest, result)| {
-            match result {
-                Copied::Done => {}
-                Copied::Deleted => lost = None,
-                Copied::Lost => lost.iter_mut().for_each(|lost| {
-                    lost.insert(digest);
-                }),
-            }
-            future::ready(anyhow::Ok(lost))
-        },
-    );
-    all.await
+    let mut copies = stream::iter(blobs).map(copy).buffer_unordered(COPIES);
+    let mut lost = HashSet::new();
+    let mut is_deleted = false;
+    while let Some((digest, result)) = copies.next().await {
+        match result? {
+            Copied::Done => {}
+            Copied::Deleted => is_deleted = true,
+            Copied::Lost => lost.extend([digest]),
+        }
+    }
+    Ok(if is_deleted { None } else { Some(lost) })
 }
 
 /// Copies a blob to the archive. Waits once for nodes that may only be restarting.
@@ -77,10 +67,7 @@ async fn copy_blob(
 ) -> anyhow::Result<Copied> {
     let path = format!("/v2/{repository}/blobs/{digest}");
     api::with_retries(async || {
-        let open = async |method| {
-            let opened = tokio::time::timeout(SILENCE, node.open(method, &path, |request| request)).await;
-            opened.context("the node does not answer").flatten().map_err(Failure::Temporary)
-        };
+        let open = async |method| node.open(method, &path, |request| request).await.map_err(Failure::Temporary);
         let answer = open(Method::GET).await?;
         if answer.status() == StatusCode::NOT_FOUND {
             return Ok(Copied::Deleted);
@@ -95,9 +82,8 @@ async fn copy_blob(
             console.warn(&missing);
             return Ok(Copied::Lost);
         }
-        let pieces = api::succeeded(answer).await?.bytes_stream();
-        let pieces = tokio_stream::StreamExt::timeout(pieces, SILENCE).map(|piece| {
-            let piece = piece.context("the node stopped sending")?.map_err(reqwest::Error::without_url)?;
+        let pieces = api::succeeded(answer).await?.bytes_stream().map(|piece| {
+            let piece = piece.map_err(reqwest::Error::without_url)?;
             copied.add(piece.len() as u64);
             anyhow::Ok(piece)
         });

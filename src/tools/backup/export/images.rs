@@ -9,10 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::Digest;
-use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::api::images::{ImageManifest, ListedContent, TagOfImage};
-use crate::client::api::{Failure, Node};
+use crate::client::api::Node;
 use crate::tools::backup::console::Console;
 use crate::tools::backup::inventory::{ImageKey, Parts};
 use crate::tools::backup::layout::{ABSENT, Descriptor, FETCHED, PUSHED, REFERENCE, UNKNOWN, time_ms};
@@ -113,11 +113,7 @@ impl Listing {
                 }
             }
             let Some(ManifestTarget { archive, .. }) = target else { return Ok(()) };
-            let put = |(digest, content): (Digest, Bytes)| async move {
-                let size = content.len() as u64;
-                let content = stream::once(future::ready(Ok(content)));
-                archive.put_blob(&digest, size, content).await.map_err(Failure::into_error)
-            };
+            let put = |(digest, content): (Digest, Bytes)| async move { archive.put_content(&digest, content).await };
             stream::iter(contents).map(put).buffer_unordered(MANIFESTS).try_collect().await
         })
         .await?;

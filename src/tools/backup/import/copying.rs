@@ -216,9 +216,7 @@ impl Import {
         fill: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, Failure> {
         let fill = |request: RequestBuilder| fill(request.timeout(api::RETRY_TIMEOUT));
-        let answer =
-            async { api::succeeded(self.node.open(method, path, fill).await.map_err(Failure::Temporary)?).await };
-        answer.await.map_err(|failure| match failure {
+        self.node.attempt(method, path, fill).await.map_err(|failure| match failure {
             Failure::Temporary(error) => Failure::Temporary(error.context(Unavailable)),
             refused => refused,
         })

@@ -24,13 +24,11 @@ use crate::client::api::{self, Failure};
 use crate::registry::image::Manifest;
 use crate::tools::backup::console::Console;
 use crate::tools::backup::inventory::ImageKey;
+use crate::tools::backup::layout::CREATED;
 use crate::tools::backup::layout::{Descriptor, Destination, PUSHED};
 use crate::tools::backup::listing::list_images;
 use crate::tools::backup::other_registry::OtherRegistry;
 use crate::values::duration::plausible_date;
-
-/// The annotation with the date of an artifact (OCI image specification, annotations).
-const CREATED: &str = "org.opencontainers.image.created";
 
 /// The largest configuration that is read for its date, in bytes.
 const CONFIG_MAX: u64 = 4 << 20;

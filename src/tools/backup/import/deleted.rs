@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::Context as _;
 use flotilla_raft::{DocumentKind, DocumentName, Sharing};
-use reqwest::{Method, RequestBuilder};
+use reqwest::Method;
 
 use super::opening::ImportPlan;
 use super::options::Import;
@@ -12,7 +12,7 @@ use super::present::Present;
 use super::source::{ImportSource, name_of};
 use crate::api::deleted_images::{ASKED_MAX, AbsentImage, AbsentImages, DeletedAnswers};
 use crate::api::documents::DocumentVersions;
-use crate::client::api::{self, Failure};
+use crate::client::api::Failure;
 use crate::client::documents::texts_at;
 use crate::documents::retention_copy::bare;
 use crate::tools::backup::console::Console;
@@ -94,13 +94,9 @@ impl Import {
 
     /// Asks the registry which of these images were deleted there.
     pub(super) async fn ask_deleted(&self, asked: &AbsentImages) -> anyhow::Result<DeletedAnswers> {
-        let fill = |request: RequestBuilder| request.json(asked).timeout(api::RETRY_TIMEOUT);
-        api::with_retries(async || {
-            let response = self.node.open(Method::POST, "/api/v1/images/deleted", fill).await;
-            let response = response.map_err(Failure::Temporary)?;
-            api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
-        })
-        .await
+        let answers =
+            self.node.json_with_retries(Method::POST, "/api/v1/images/deleted", |request| request.json(asked), &[]);
+        answers.await?.context("the node has not said which images were deleted")
     }
 
     /// The documents and blocks of the plan that were deleted here, and the documents that would be replaced.

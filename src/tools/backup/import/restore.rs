@@ -24,7 +24,7 @@ use super::window::PUSHES;
 use crate::access::RESTORE_KEY_PREFIX;
 use crate::api::restore::{PendingRepository, REPOSITORIES_MAX, ReportedStep, RestoreRun, RestoreStatus};
 use crate::api::status::ClusterStatus;
-use crate::client::api::{self, Failure, GaveUp, Node};
+use crate::client::api::{self, GaveUp, Node};
 use crate::tools::backup::cache_notes;
 use crate::tools::backup::console::Console;
 use crate::tools::backup::layout::{EVERYTHING, WantedImage};
@@ -188,20 +188,12 @@ impl Import {
     }
 
     async fn ask_last_restore(&self) -> anyhow::Result<Option<RestoreStatus>> {
-        api::with_retries(async || {
-            let response = self.node.open(Method::GET, PATH, |request| request.timeout(api::RETRY_TIMEOUT)).await;
-            let response = response.map_err(Failure::Temporary)?;
-            if self.is_only_forbidden(response.status()) {
-                return Ok(None);
-            }
-            api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
-        })
-        .await
+        self.node.json_with_retries(Method::GET, PATH, |request| request, self.tolerated_refusals()).await
     }
 
-    /// Whether this user is no administrator, and gets an ordinary import.
-    fn is_only_forbidden(&self, status: StatusCode) -> bool {
-        status == StatusCode::FORBIDDEN && !self.must_restore()
+    /// A user who is no administrator gets an ordinary import, unless a restore was asked for.
+    fn tolerated_refusals(&self) -> &'static [StatusCode] {
+        if self.must_restore() { &[] } else { &[StatusCode::FORBIDDEN] }
     }
 
     /// Begins or continues a restore, and returns the number of this run; `None` if this is an ordinary import.
@@ -265,7 +257,9 @@ impl Import {
             is_forced,
             is_rehearsal: self.rehearsal,
         };
-        let Some(RestoreRun { run }) = self.ask_to_begin(&start).await? else { return Ok(None) };
+        let refusals = [self.tolerated_refusals(), &[StatusCode::PRECONDITION_FAILED]].concat();
+        let begun = self.node.json_with_retries(Method::POST, PATH, |request| request.json(&start), &refusals).await?;
+        let Some(RestoreRun { run }) = begun else { return Ok(None) };
         self.node = self.node.with_login("restore", &key);
         plan.source.is_restore = true;
         self.console.say(&format!(
@@ -274,18 +268,6 @@ impl Import {
             start.backup.revision
         ));
         Ok(Some(run))
-    }
-
-    async fn ask_to_begin(&self, start: &RestoreStart) -> anyhow::Result<Option<RestoreRun>> {
-        let fill = |request: RequestBuilder| request.json(start).timeout(api::RETRY_TIMEOUT);
-        api::with_retries(async || {
-            let response = self.node.open(Method::POST, PATH, fill).await.map_err(Failure::Temporary)?;
-            if response.status() == StatusCode::PRECONDITION_FAILED || self.is_only_forbidden(response.status()) {
-                return Ok(None);
-            }
-            api::succeeded(response).await?.json().await.map_err(|error| Failure::Temporary(error.into()))
-        })
-        .await
     }
 
     /// Restores what is left, and ends the restore if everything was tried.

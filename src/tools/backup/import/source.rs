@@ -1,7 +1,6 @@
 //! What an import knows about the place that its images come from.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -165,14 +164,9 @@ impl ImportSource {
 }
 
 /// The context of an error if the registry here does not answer, or accepts nothing.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the registry here is not available")]
 pub(super) struct Unavailable;
-
-impl fmt::Display for Unavailable {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("the registry here is not available")
-    }
-}
 
 /// How messages name an image.
 pub(super) fn name_of((repository, digest): &(RepositoryName, Digest), tags: &[&str]) -> String {

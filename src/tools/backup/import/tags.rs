@@ -174,8 +174,8 @@ impl Import {
     /// Sends a transaction, and returns the reason if it is refused.
     async fn transact(&self, path: &str, body: &Transaction) -> anyhow::Result<Option<anyhow::Error>> {
         api::with_retries(async || {
-            let post = self.node.open(Method::POST, path, |request| request.json(body).timeout(api::RETRY_TIMEOUT));
-            match api::succeeded(post.await.map_err(Failure::Temporary)?).await {
+            let post = self.node.attempt(Method::POST, path, |request| request.json(body).timeout(api::RETRY_TIMEOUT));
+            match post.await {
                 Ok(_) => Ok(None),
                 Err(Failure::Final(reason)) => Ok(Some(reason)),
                 Err(temporary) => Err(temporary),
