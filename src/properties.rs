@@ -86,8 +86,6 @@ pub fn report(bytes: &[u8]) {
     assert!(tables.findings().is_sorted_by_key(|finding| finding.severity));
     for finding in tables.findings() {
         assert!(!format!("{}{}{}", finding.id, finding.package, finding.fixed).contains(char::is_control));
-        let question = scans::Question::Vulnerability(finding.id.to_ascii_uppercase());
-        assert!(tables.answer(&question, 1).findings().next().is_some());
     }
     let _ = scans::predicate(bytes);
 }

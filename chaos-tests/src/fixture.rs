@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::client::{Client, Pushed, Way};
+use crate::client::{Client, Method, Pushed, Way};
 use crate::cluster::{Cluster, Options, binary};
 use crate::image::Image;
 use crate::wait::until_ok;
@@ -100,4 +101,16 @@ pub async fn stored(client: &Client) -> Result<BTreeSet<String>> {
         next = page.header("link").and_then(|link| Some(link.strip_prefix('<')?.split_once('>')?.0.to_owned()));
     }
     Ok(all)
+}
+
+/// Reports what runs in a cluster, as a reporter does. Returns the node's answer.
+pub async fn report_running(client: &Client, cluster: &str, entries: &[Value]) -> Result<Value> {
+    let path = format!("/api/v1/clusters/{cluster}/report");
+    let asked = client.get(&path).await?.expect(&[200])?.json();
+    let body = json!({
+        "revision": asked["revision"], "time_ms": asked["time_ms"], "identity": format!("uid-{cluster}"),
+        "platforms": ["linux/amd64"], "unchecked_namespaces": [], "images": entries,
+    });
+    let headers = [("content-type", "application/json")];
+    Ok(client.send(Method::PUT, &path, &headers, body.to_string().into()).await?.expect(&[200])?.json())
 }

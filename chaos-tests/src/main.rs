@@ -219,6 +219,12 @@ enum Scenario {
         #[arg(long, default_value_t = 1000)]
         images: usize,
     },
+    /// Measures the index of images: searches, a restart, a new scan, memory, and pulls while it is built.
+    Search {
+        /// How many images there are, each with 500 packages and 300 findings.
+        #[arg(long, default_value_t = 1000)]
+        images: usize,
+    },
     /// Checks every web page in a browser, and tries each action with each kind of account.
     Pages(PagesOptions),
     /// Imports multi-platform images from a registry that limits pulls, in several runs.
@@ -355,6 +361,7 @@ async fn run(scenario: Scenario, seed: u64) -> anyhow::Result<()> {
         Scenario::SiteLoss => scenarios::site_loss().await,
         Scenario::Reporters { clusters, images } => scenarios::reporters(clusters, images).await,
         Scenario::Reports { images } => scenarios::reports(images).await,
+        Scenario::Search { images } => scenarios::search(images).await,
         Scenario::Pages(options) => scenarios::pages(options).await,
         Scenario::Upstreams { clients, mib, quota_mib } => scenarios::upstreams(clients, mib, quota_mib, seed).await,
         Scenario::LimitedImport { tags, pulls } => scenarios::limited_import(tags, pulls).await,

@@ -96,8 +96,14 @@ impl<B: Payload + From<Bytes>> Image<B> {
 
     /// An image with the blobs of this one, whose manifest differs by an annotation.
     pub fn variant(&self, note: &str) -> Self {
+        self.annotated(json!({"variant": note}))
+    }
+
+    /// The same image with these annotations.
+    #[must_use]
+    pub fn annotated(&self, annotations: Value) -> Self {
         let mut manifest: Value = serde_json::from_slice(&self.manifest).expect("the manifest of an image is JSON");
-        manifest["annotations"] = json!({"variant": note});
+        manifest["annotations"] = annotations;
         Self::with_manifest(self.blobs.clone(), &manifest)
     }
 

@@ -9,6 +9,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::image_names::NamedImage;
+use crate::admission::workloads::Patience;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
@@ -50,10 +51,12 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
     let [findings, packages] = ["findings", "packages"].map(|name| query(&request, name).map(String::from));
     let view = View::of(&request)?;
     let listing = WantedRows { findings, packages, limit: ROWS_MAX };
-    let users = node.workloads.users(&view, image.repository.name(), false).await;
+    let users = node.workloads.users(&view, image.repository.name(), Patience::Command).await;
+    let lineage = node.lineage(&view, &image.repository, digest).await?;
     let body = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
         let mut found = examiner.inspect(&image.repository, image.tag().as_ref(), digest, Wanted::Newest, &listing)?;
         users.add_to(&mut found, &image.repository.images().versions_in_pods(digest)?);
+        found.lineage = lineage;
         serde_json::to_vec(&found).map_err(|_| HttpError::internal())
     });
     let body = node.oci.lists.share().hold(body.await?)?;

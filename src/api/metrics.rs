@@ -90,6 +90,7 @@ fn page(node: &Node) -> String {
     node.requests.register(&mut registry);
     node.admission.metrics.register(&mut registry);
     node.workloads.register(&mut registry);
+    node.index.register(&mut registry);
     node.scanning.register(&mut registry);
     node.hooks.register(&mut registry);
     node.second_sites.register(&mut registry);

@@ -33,6 +33,7 @@ pub(crate) mod routes;
 pub(crate) mod running;
 pub(crate) mod scanner;
 pub(crate) mod scrub;
+mod search;
 pub(crate) mod secret_files;
 mod source;
 pub(crate) mod status;
@@ -86,7 +87,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(blocks::plan_block);
     routes.service(blocks::former_tags::blocked_tags);
     routes.service(running::list_running).service(running::search_running).service(running::fetch_running);
-    routes.service(running::preview_documents);
+    routes.service(running::preview_documents).service(search::search_images);
     routes.service(audit::search_audit);
     routes.service(tags::tag_history).service(tags::roll_back_tag).service(transaction::transact).service(watch::watch);
     routes.service(images::list_images).service(image_names::resolve_image);

@@ -9,9 +9,10 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::documents::{documents_in, refused};
-use crate::admission::workloads::StoppedImage;
+use super::search::question;
 #[cfg(test)]
-use crate::admission::workloads::{Exposure, RunningImages};
+use crate::admission::workloads::RunningImages;
+use crate::admission::workloads::StoppedImage;
 use crate::documents::Document;
 use crate::documents::access::Permission;
 use crate::documents::image_reference::{ImageReference, without_scheme};
@@ -21,7 +22,9 @@ use crate::http::request::{client, query, query_all};
 use crate::http::revision::at_revision;
 use crate::node::Node;
 use crate::registry::view::View;
-use crate::trust::scans::Question;
+use crate::trust::inspection::index::AnswerPage;
+#[cfg(test)]
+use crate::trust::inspection::index::Exposure;
 use crate::values::registry_host::registry_of;
 
 /// The maximum size of a request to fetch an image, in bytes.
@@ -82,24 +85,12 @@ pub(super) async fn list_running(node: web::Data<Node>, request: HttpRequest) ->
 ))]
 #[get("/api/v1/running/search")]
 pub(super) async fn search_running(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-    let question = match (query(&request, "cve"), query(&request, "package"), query(&request, "severity")) {
-        (None, None, Some(word)) => {
-            Question::severity(&word).map_err(|reason| refused(format_args!("severity: {reason}")))?
-        }
-        (Some(id), None, None) => {
-            Question::vulnerability(&id).map_err(|reason| refused(format_args!("cve: {reason}")))?
-        }
-        (None, Some(name), None) => {
-            Question::package(&name).map_err(|reason| refused(format_args!("package: {reason}")))?
-        }
-        _ => return Err(refused("ask for one of `cve`, `package` and `severity`")),
-    };
+    let question = question(&request)?;
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
-    let exposure = node
-        .workloads
-        .exposure(&node.inspector, &View::of(&request)?, question, query(&request, "cluster").as_deref())
-        .await?;
+    let cluster = query(&request, "cluster");
+    let exposure =
+        node.search_running(&View::of(&request)?, question, cluster.as_deref(), AnswerPage::Everything).await?;
     Ok(at_revision(revision, freshness, &exposure))
 }
 

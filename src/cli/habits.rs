@@ -69,8 +69,10 @@ const HABITS: &[(&str, Remedy)] = &[
         ),
     ),
     (
-        "search|find",
-        Advise("`flotilla repository list '**/*word*'` finds repositories by name; the web UI has a search, too"),
+        "find",
+        Advise(
+            "`flotilla search` finds images by what is in them, and `flotilla repository list '**/*word*'` finds repositories",
+        ),
     ),
     ("scan", Advise("`flotilla scanner wait IMAGE` waits for the scan of an image, and prints the verdict")),
     (

@@ -12,7 +12,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 11] = [
     ("Run nodes", &["dev", "serve", "check-config", "secret", "ca"]),
     ("Operate the cluster", &["status", "cluster", "node", "drill", "scrub", "fsck"]),
     ("Change settings, rules and policies", &["apply", "edit", "get", "history", "rollback", "delete"]),
-    ("Find and ship images", &["repository", "tag", "inspect", "promote"]),
+    ("Find and ship images", &["repository", "tag", "search", "inspect", "promote"]),
     ("Manage images", &["watch", "hook", "retention", "gc", "block", "unblock", "undo"]),
     ("Control access", &["user", "robot", "access", "audit"]),
     ("Back up and migrate", &["export", "import", "follow"]),

@@ -3,8 +3,8 @@
 use bytesize::ByteSize;
 use reqwest::{Method, RequestBuilder};
 
-use super::image_names;
 use super::options::Query;
+use super::{image_names, search};
 use crate::client::api;
 use crate::client::api::accepted;
 use crate::registry::image::{ImageName, ShortDigest};
@@ -12,7 +12,7 @@ use crate::terminal::output::{self, complain, counted, table};
 use crate::trust::inspection::{Fact, Inspection};
 use crate::values::timestamp::ago;
 
-/// Print who signed an image, how it was built, what its scans found, and where it runs.
+/// Print who signed an image, how it was built and on which base, what its scans found, and where it runs.
 ///
 /// `verified` means that a signer of this registry vouches for a statement. Anybody who may push could have made an
 /// `unverified` one. Where the image runs is only shown with the permission `audit`.
@@ -49,7 +49,8 @@ impl Inspect {
             let findings = self.findings.as_ref().map(|_| findings(found));
             let packages = self.packages.as_ref().map(|_| packages(found));
             let details = if findings.is_none() && packages.is_none() { attachments(found) } else { None };
-            Vec::from_iter([Some(overview(found)), details, findings, packages].into_iter().flatten()).join("\n\n")
+            Vec::from_iter([Some(overview(found)), derived(found), details, findings, packages].into_iter().flatten())
+                .join("\n\n")
         })?;
         if found.has_more_findings || found.has_more_packages {
             complain("warning: there are more rows; name a text to look for");
@@ -82,6 +83,18 @@ fn overview(found: &Inspection) -> String {
         previous = Some(topic);
     }
     Vec::from_iter(rows.iter().map(|(topic, text)| format!("{topic:<13}{text}"))).join("\n")
+}
+
+/// The first images that are built on it.
+fn derived(found: &Inspection) -> Option<String> {
+    let derived = found.lineage.as_ref()?.derived.as_ref()?;
+    let count = counted(derived.affected_count(), "image");
+    let mut text = format!("It is the base of {count}:\n{}", search::images(&derived.affected)?);
+    if derived.omitted.affected > 0 || !derived.is_complete() {
+        let name = format!("{}@{}", found.repository, ShortDigest::text_of(&found.digest));
+        text.push_str(&format!("\n For the whole answer, run `flotilla search --base {name}`."));
+    }
+    Some(text)
 }
 
 fn attachments(found: &Inspection) -> Option<String> {

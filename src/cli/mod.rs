@@ -21,7 +21,6 @@ mod documents;
 mod drill;
 mod edit;
 mod export;
-mod exposure;
 mod follow;
 mod fsck;
 mod gc;
@@ -53,6 +52,7 @@ mod retention;
 mod running;
 mod scanner;
 mod scrub;
+mod search;
 mod secret;
 mod serve;
 mod shared_options;
@@ -145,6 +145,7 @@ enum Command {
     Audit(audit::Audit),
     #[command(subcommand)]
     Tag(tag::TagCommand),
+    Search(search::Search),
     Inspect(inspect::Inspect),
     Promote(promote::Promote),
     Undo(undo::Undo),
@@ -240,6 +241,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Access(access) => access.run(),
         Command::Audit(audit) => audit.run(),
         Command::Tag(tag) => tag.run(),
+        Command::Search(search) => search.run(),
         Command::Inspect(inspect) => inspect.run().map(success),
         Command::Promote(promote) => promote.run(),
         Command::Undo(undo) => undo.run(),

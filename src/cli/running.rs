@@ -6,14 +6,14 @@ use std::process::ExitCode;
 use reqwest::{Method, StatusCode};
 
 use super::options::Query;
-use super::{exposure, reporter};
+use super::{reporter, search};
 use crate::admission::workloads::{RunningImage, RunningImages};
 use crate::api::running::WantedImage;
 use crate::client::api;
 use crate::documents::image_reference::ImageReference;
 use crate::terminal::input::success_if_complete;
 use crate::terminal::output::{complain, table};
-use crate::trust::scans::Question;
+use crate::trust::inspection::index::Question;
 use crate::values::registry_host::registry_of;
 
 /// List the images of all pods and workloads, and whether they would start if every other registry were down.
@@ -61,7 +61,7 @@ pub(super) struct RunningCommand {
 impl RunningCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         if let Some(question) = self.cve.as_ref().or(self.package.as_ref()).or(self.severity.as_ref()) {
-            return api::run(exposure::search(&self.query, question, self.cluster.as_deref()));
+            return api::run(search::running(&self.query, question, self.cluster.as_deref()));
         }
         api::run(async {
             let (mut is_complete, fetched) =

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -169,6 +170,7 @@ struct RequestCounters {
     pulls: LastHour,
     /// The manifests that clients pushed.
     pushes: LastHour,
+    load: AtomicU64,
 }
 
 impl Default for RequestCounters {
@@ -182,6 +184,7 @@ impl Default for RequestCounters {
             sent: Family::default(),
             pulls: LastHour::default(),
             pushes: LastHour::default(),
+            load: AtomicU64::new(0),
         }
     }
 }
@@ -200,6 +203,11 @@ impl RequestMetrics {
     /// The number of manifests that were pushed in each minute of the last hour, the oldest minute first.
     pub(crate) fn pushes_of_last_hour(&self) -> Vec<u32> {
         self.0.pushes.counts()
+    }
+
+    /// A number that grows by one for each request, and for each MiB that requests have moved.
+    pub(crate) fn load(&self) -> u64 {
+        self.0.load.load(Ordering::Relaxed)
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
@@ -434,6 +442,7 @@ impl Record {
         let class = status_class(self.status);
         let labels = StatusLabels { route: kind.route, method: kind.method, status: class };
         counters.requests.get_or_create(&labels).inc();
+        counters.load.fetch_add(1 + ((received + self.sent) >> 20), Ordering::Relaxed);
         counters.seconds.get_or_create(kind).observe(duration.as_secs_f64());
         match (kind.route, kind.method, class) {
             (MANIFEST, "GET", "2xx") => counters.pulls.add(),

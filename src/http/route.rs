@@ -183,6 +183,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/tags/{repository}", CaughtUp, &[("GET", PULL)]),
         // The following resources name their repositories in the body and the query.
         Resource::new("/api/v1/inspection", CaughtUp, &[("GET", PULL)]),
+        Resource::new("/api/v1/search", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/scanner/verdict", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/resolve", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/promotions", CaughtUp, &[("POST", PUSH)]),

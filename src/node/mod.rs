@@ -7,6 +7,7 @@ pub(crate) mod auditing;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod scanning;
+mod searching;
 
 use std::sync::Arc;
 
@@ -53,6 +54,7 @@ use crate::registry::uploads::Uploads;
 use crate::registry::view::BlockedBlobs;
 use crate::second_site::SecondSites;
 use crate::trust::inspection::Inspector;
+use crate::trust::inspection::index::ImageIndex;
 
 /// A running node.
 pub(crate) struct Node {
@@ -85,6 +87,8 @@ pub(crate) struct Node {
     pub(crate) admission: Arc<Admission>,
     /// Reads signatures, scans and SBOMs for people.
     pub(crate) inspector: Inspector,
+    /// Knows what is in all images.
+    pub(crate) index: ImageIndex,
     /// Knows what runs in Kubernetes.
     pub(crate) workloads: RunningWorkloads,
     /// What is known about the scanner.
@@ -159,6 +163,7 @@ impl Node {
         let mirror = Mirror::new(consensus.clone(), documents.upstreams(), &config, tls, Box::new(fetcher.clone()));
         let guard =
             Guard::new(consensus.clone(), readiness.clone(), access, audit.clone(), requests.clone(), &config, mirror);
+        let inspector = Inspector::new(consensus.clone(), oci.clone(), maintenance.clone());
         Self {
             workloads: RunningWorkloads::new(
                 blobs.clone(),
@@ -168,7 +173,8 @@ impl Node {
                 kubernetes,
                 maintenance.reporters().clone(),
             ),
-            inspector: Inspector::new(consensus.clone(), oci.clone(), maintenance.clone()),
+            index: ImageIndex::new(inspector.clone(), blobs.disk().clone(), requests.clone(), &config),
+            inspector,
             admission,
             guard: Data::new(guard),
             scanning: scanning::Scanning::default(),

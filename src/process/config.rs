@@ -120,6 +120,11 @@ pub(crate) struct Config {
     #[serde(serialize_with = "values::write_size")]
     pub(crate) min_free: ByteSize,
 
+    /// Most memory for the index that searches use. Images that do not fit are reported as not indexed
+    #[arg(long, value_name = "SIZE", default_value = "96MiB", value_parser = values::size)]
+    #[serde(serialize_with = "values::write_size")]
+    pub(crate) index_memory: ByteSize,
+
     /// Maximum size of all blobs on this node. Beyond it, the node refuses pushes; pulls still work; default: the size of its
     /// volume if the Helm chart created the cluster, otherwise no limit
     #[arg(long, value_name = "SIZE", value_parser = values::size)]

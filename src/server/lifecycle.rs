@@ -454,6 +454,7 @@ async fn start(node: web::Data<Node>, task: Task) {
     node.uploads.start(&node.tasks);
     node.workloads.start(&node.tasks);
     node.inspector.start(&node.tasks);
+    node.index.start(&node.tasks);
     node.fetcher.start(&node.tasks);
     node.hooks.start(&node.tasks);
     node.second_sites.start(&node.tasks);
@@ -613,6 +614,7 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
     node.tasks.stop();
     let saving = if node.readiness.is_started() { Some(tokio::spawn(node.maintenance.clone().finish())) } else { None };
     if is_graceful {
+        let saving_index = tokio::spawn(node.index.clone().finish());
         consensus.hand_over().await;
         tokio::join!(finish_requests(&node.readiness, &node.uploads, limit), node.admission.drain());
         if let Some(saving) = saving {
@@ -623,6 +625,7 @@ async fn stop(node: &Node, ports: Ports, is_graceful: bool) {
             };
             let _ = tokio::time::timeout(SAVING_TIMEOUT, saved).await;
         }
+        let _ = tokio::time::timeout(SAVING_TIMEOUT, saving_index).await;
         // With five voters, a leader that is stopping too may have chosen this node in the meantime.
         consensus.hand_over().await;
     }

@@ -88,6 +88,7 @@ mod rollouts;
 mod running;
 mod scanner;
 mod scrub;
+mod search;
 mod second_site;
 mod secrets;
 mod shipped;

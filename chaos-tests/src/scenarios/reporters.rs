@@ -7,9 +7,9 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::{MIB, median};
-use crate::client::{Client, Method, Way};
+use crate::client::{Client, Way};
 use crate::cluster::{Cluster, Options};
-use crate::fixture::{flotilla, on_own_cluster};
+use crate::fixture::{flotilla, on_own_cluster, report_running};
 use crate::image::{Image, OCI_MANIFEST};
 
 const TAGS_PER_REPOSITORY: usize = 50;
@@ -88,19 +88,12 @@ async fn push(client: &Client, images: usize) -> Result<Vec<Value>> {
     pushes.buffered(16).try_collect().await
 }
 
-/// Reports as a reporter does. Returns how long the two requests took.
+/// Reports for one cluster, and checks what has changed. Returns how long that took.
 async fn report(client: &Client, number: usize, entries: &[Value], [added, removed]: [usize; 2]) -> Result<Duration> {
-    let path = format!("/api/v1/clusters/prod-{number}/report");
-    let asked = client.get(&path).await?.expect(&[200])?;
-    let body = json!({
-        "revision": asked.json()["revision"], "time_ms": asked.json()["time_ms"], "identity": format!("uid-{number}"),
-        "platforms": ["linux/amd64"], "unchecked_namespaces": [], "images": entries,
-    });
-    let headers = [("content-type", "application/json")];
-    let reply = client.send(Method::PUT, &path, &headers, body.to_string().into()).await?.expect(&[200])?;
-    let answer = reply.json();
+    let began = Instant::now();
+    let answer = report_running(client, &format!("prod-{number}"), entries).await?;
     ensure!(answer["added"] == added && answer["removed"] == removed, "{added} are new and {removed} gone: {answer}");
-    Ok(asked.took + reply.took)
+    Ok(began.elapsed())
 }
 
 /// Runs each query twice. All clusters use the image with the number `running`.

@@ -19,7 +19,7 @@ use crate::tools;
 const REPEATED_WITHIN: Duration = Duration::from_secs(2);
 const MEMORY_MAX: u64 = 400 << 20;
 
-/// A search ends after 45 seconds, and the next one continues. A slow machine needs that to read all reports once.
+/// A search waits 40 seconds for the index. A slow machine may need longer to read all reports once.
 const SEARCHES_MAX: usize = 2;
 
 /// The size of the reports of each image.
@@ -88,7 +88,7 @@ async fn time_until_shown(client: &Client, path: &str, wanted: &str, requests_ma
         if page.contains(wanted) {
             return Ok(began.elapsed());
         }
-        let is_cut_short = page.contains("and may be affected");
+        let is_cut_short = page.contains("not indexed yet");
         ensure!(is_cut_short && requests < requests_max, "{path} lacks {wanted:?}: {page:.3000}");
         println!("{path}: cut short after {:.2?}", began.elapsed());
     }

@@ -2,7 +2,7 @@
 //! repositories and the decisions of admission.
 
 mod clusters;
-mod exposure;
+mod in_use;
 mod scanned;
 mod stored;
 mod summary;
@@ -36,7 +36,7 @@ use crate::registry::oci::Oci;
 use crate::registry::oci::extract::Reference;
 use crate::registry::other_clusters::Reporters;
 use clusters::Surveyed;
-pub(crate) use exposure::{ExposedImage, Exposure, ImagesInUse};
+pub(crate) use in_use::Patience;
 pub(crate) use scanned::RunningScans;
 pub(crate) use summary::{RunningImage, RunningImages, StoppedImage, used_by};
 

@@ -4,19 +4,19 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::RepositoryName;
 use maud::{Markup, html};
 
-use super::{Topic, parameter, sentence, with_code, with_full_stop};
+use super::{Topic, parameter, sentence, with_code};
 use crate::access::Client;
-use crate::admission::workloads::{ExposedImage, Exposure, RunningImage, RunningImages};
+use crate::admission::workloads::{RunningImage, RunningImages};
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
 use crate::http::request::client;
 use crate::node::Node;
-use crate::pages::addresses::of_image;
+use crate::pages::addresses::{in_query, of_image};
+use crate::pages::affected;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::other_clusters::Reporter;
 use crate::registry::view::View;
-use crate::trust::inspection::ReportMatch;
-use crate::trust::scans::Question;
+use crate::trust::inspection::index::Question;
 
 /// How many images the page has. Those that need attention come first.
 const IMAGES_MAX: usize = 1000;
@@ -26,10 +26,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let client = client(&request)?;
     let freshness = node.catch_up().await?;
     if let Some(text) = parameter(&request, "search") {
-        let found = match search(&node, &View::of(&request)?, &text).await {
-            Ok((question, found)) => exposure(&question, &found, &client, node.consensus.now_ms()),
-            Err(reason) => ui::note(Tone::Warning, sentence(&reason)),
-        };
+        let found =
+            search(&node, &request, &text).await.unwrap_or_else(|reason| ui::note(Tone::Warning, sentence(&reason)));
         return Ok(Topic::Running.show(&client, freshness, &html! { (search_form(&text)) (found) }));
     }
 
@@ -57,12 +55,13 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 }
 
 /// Finds the images that have a vulnerability or a package.
-async fn search(node: &Node, view: &View, text: &str) -> Result<(Question, Exposure), String> {
-    // The names of packages can look like ids, but none begins like these.
-    let is_id = ["CVE", "GHSA-"].iter().any(|prefix| text.to_uppercase().starts_with(prefix));
-    let question = if is_id { Question::vulnerability(text)? } else { Question::package(text)? };
-    let found = node.workloads.exposure(&node.inspector, view, question.clone(), None).await;
-    Ok((question, found.map_err(|error| error.message())?))
+async fn search(node: &Node, request: &HttpRequest, text: &str) -> Result<Markup, String> {
+    let question = Question::guess(text)?;
+    let view = View::of(request).map_err(|error| error.message())?;
+    let page = affected::page(request);
+    let found = node.search_running(&view, question.clone(), None, page).await.map_err(|error| error.message())?;
+    let address = format!("/ui/running?search={}", in_query(text));
+    Ok(affected::answer(&question, &found, page, &address, node.consensus.now_ms()))
 }
 
 fn search_form(text: &str) -> Markup {
@@ -152,58 +151,4 @@ fn image_name(name: &str, address: Option<String>) -> Markup {
 
 fn users(names: &[String]) -> Markup {
     html! { @for name in names { div { bdi { (ui::capitalized(name)) } } } }
-}
-
-fn exposure(question: &Question, found: &Exposure, client: &Client, now_ms: u64) -> Markup {
-    let is_certain = found.unknown.is_empty() && found.unverified.is_empty() && found.warnings.is_empty();
-    let tone = match (found.affected.is_empty(), is_certain) {
-        (false, _) => Tone::Bad,
-        (true, false) => Tone::Warning,
-        (true, true) => Tone::Neutral,
-    };
-    let listed = found.affected.len() + found.unknown.len();
-    let head = html! { th { "Image" } th { "Finding" } th { "Used by" } };
-    let rows = html! {
-        @for image in found.affected.iter().chain(&found.unknown).take(IMAGES_MAX) { (exposed_row(image, client, now_ms)) }
-    };
-    html! {
-        (ui::note(tone, with_full_stop(&found.summary(question).join(" "))))
-        @if listed > 0 { (ui::flowing_table("Images that may be affected", &head, &rows)) }
-        @if listed > IMAGES_MAX { small { "Only the first " (ui::number(IMAGES_MAX as u64)) " are shown." } }
-    }
-}
-
-fn exposed_row(image: &ExposedImage, client: &Client, now_ms: u64) -> Markup {
-    // Only an image that is stored here has a report.
-    let has_page = !image.matches.is_empty() && client.may(Permission::Pull, None);
-    let address = if has_page { image.digest.map(|digest| format!("/ui/search?q={digest}")) } else { None };
-    html! { tr {
-        td.name {
-            (image_name(&image.image, address))
-            @if let Some(digest) = image.digest { small { (ui::short(&digest.to_string())) } }
-        }
-        td.wrap.explained {
-            @for found in &image.matches { (finding(found, now_ms)) }
-            @if let Some(gap) = &image.gap {
-                (ui::badge(Tone::Warning, None, "Unknown"))
-                small { (sentence(gap)) }
-            }
-        }
-        td.wrap { (users(&image.used_by)) }
-    } }
-}
-
-fn finding(found: &ReportMatch, now_ms: u64) -> Markup {
-    html! {
-        div {
-            @if let Some(severity) = found.severity { (ui::severity(severity, severity.to_string())) " " }
-            strong { bdi { (ui::limited(&found.package)) " " (ui::limited(&found.version)) } }
-            @if !found.fixed.is_empty() { ", fixed in " bdi { (ui::limited(&found.fixed)) } }
-        }
-        small {
-            @if found.is_undated { "Attached " } @else { "Reported " }
-            (ui::ago_at(now_ms, &found.time))
-            @if found.signers.is_empty() { ", unverified" } @else { ", by " (found.signers.join(" and ")) }
-        }
-    }
 }

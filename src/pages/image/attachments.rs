@@ -6,7 +6,6 @@ use bytesize::ByteSize;
 use flotilla_storage::Digest;
 use maud::{Markup, html};
 
-use super::reports::unverified;
 use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::node::Node;
@@ -48,7 +47,7 @@ fn row(repository: &str, one: &Attachment, now_ms: u64) -> Markup {
             Some(reason) => { "Does not count: " bdi { (limited(reason)) } }
             None => {
                 bdi { (capitalized(limited(&one.author()))) }
-                @if one.signers.is_empty() && one.is_signed { " " (unverified()) }
+                @if one.signers.is_empty() && one.is_signed { " " (ui::unverified()) }
             }
         } }
         td.nowrap { @if one.is_undated { "Attached " } (ago_at(now_ms, &one.time)) }

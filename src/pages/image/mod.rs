@@ -22,6 +22,7 @@ use super::addresses;
 use super::layout::{Live, Page, Section};
 use super::ui;
 use crate::access::Client;
+use crate::admission::workloads::Patience;
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
 use crate::node::Node;
@@ -140,7 +141,7 @@ impl<'a> ImagePage<'a> {
         let node = named.node;
         let view = View::of(named.request)?;
         let only_platform = image.read_only_platform(node, named.repository).await?;
-        let users = node.workloads.users(&view, named.repository.name(), true).await;
+        let users = node.workloads.users(&view, named.repository.name(), Patience::Page).await;
         let repository = named.repository.clone();
         let tag = named.tag.clone();
         let digest = image.digest;

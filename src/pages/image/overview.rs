@@ -6,7 +6,7 @@ use futures::future::join_all;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::reports::{self, unverified};
+use super::reports;
 use super::{ImagePage, chart, first_of, folded_commands};
 use crate::admission::explain::{AskedPod, Explanation};
 use crate::documents::access::Permission;
@@ -14,8 +14,9 @@ use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::pages::addresses::{host, in_query, of_image, of_repository};
 use crate::pages::ui::{self, Tone, ago, ago_at, capitalized, limited};
-use crate::pages::verdict;
+use crate::pages::{affected, verdict};
 use crate::registry::view::View;
+use crate::trust::inspection::index::Lineage;
 use crate::trust::inspection::{Assurance, Fact, Topic};
 
 /// The topics of the facts about where an image comes from.
@@ -27,7 +28,9 @@ const NAMESPACES_MAX: usize = 3;
 /// The overview.
 pub(super) async fn tab(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
     let facts = page.inspection.facts();
-    let origin = origin(&facts, page.named.now_ms);
+    let named = page.named;
+    let lineage = named.node.lineage(&View::of(named.request)?, named.repository, page.image.digest).await?;
+    let origin = origin(&facts, lineage.as_ref(), named.now_ms);
     let details = details(page, &facts, admission(page).await?);
     if page.is_chart() {
         let readme = chart::readme(page).await?;
@@ -41,20 +44,40 @@ pub(super) async fn tab(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
     }
     Ok(html! {
         div.with-aside {
-            div.stack { (reports::worst_findings(page)) (origin) }
+            div.stack { (reports::worst_findings(page)) (origin) (derived(page, lineage.as_ref())) }
             (details)
         }
         (commands(page))
     })
 }
 
-fn origin(facts: &[Fact], now_ms: u64) -> Markup {
+/// The first images that are built on this one.
+fn derived(page: &ImagePage<'_>, lineage: Option<&Lineage>) -> Markup {
+    let Some(found) = lineage.and_then(|lineage| lineage.derived.as_ref()) else { return html! {} };
+    let name = format!("{}@{}", page.named.repository, page.image.digest);
+    let at_least = if found.is_complete() { "" } else { "At least " };
+    let link = html! { a href={ "/ui/search?only=base&q=" (in_query(&name)) } {
+        (at_least) (ui::counted(found.affected_count(), "image", "images"))
+    } };
+    ui::card("Built on this image", &link, &affected::table(&found.affected, page.named.now_ms))
+}
+
+fn origin(facts: &[Fact], lineage: Option<&Lineage>, now_ms: u64) -> Markup {
     let groups = facts.chunk_by(|one, other| one.topic == other.topic);
     let groups = Vec::from_iter(groups.filter(|group| ORIGIN_TOPICS.contains(&group[0].topic)));
-    let content = html! { dl { @for group in groups {
-        dt { (group[0].topic.name()) }
-        dd { @for one in group { (fact(one, now_ms)) } }
-    } } };
+    let content = html! { dl {
+        @for group in groups {
+            dt { (group[0].topic.name()) }
+            dd { @for one in group { (fact(one, now_ms)) } }
+        }
+        @if let Some(lineage) = lineage {
+            dt { (Topic::Base.name()) }
+            dd { @match &lineage.base {
+                Some(base) => (affected::base(base)),
+                None => p.muted { "Unknown: " (lineage.why_no_base()) },
+            } }
+        }
+    } };
     ui::card("Supply chain", &html! {}, &content)
 }
 
@@ -70,7 +93,7 @@ fn fact(fact: &Fact, now_ms: u64) -> Markup {
             @if fact.is_undated { "attached " }
             (ago_at(now_ms, time))
         }
-        @if fact.assurance == Assurance::Unverified { " " (unverified()) }
+        @if fact.assurance == Assurance::Unverified { " " (ui::unverified()) }
     } }
 }
 

@@ -32,11 +32,6 @@ fn filter_text(request: &HttpRequest, list: &str) -> String {
     limited(query(request, list).unwrap_or_default().trim()).to_owned()
 }
 
-/// Marks a statement for which no signer of this registry vouches.
-pub(super) fn unverified() -> Markup {
-    html! { span title="Anybody who may push could have written it" { (ui::badge(Tone::Neutral, None, "Unverified")) } }
-}
-
 /// Whether signers of this registry vouch for the rows of a list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SignedRows {
@@ -67,7 +62,7 @@ impl SignedRows {
 
     /// Marks a row if it differs from what the sentence says.
     fn badge(self, is_verified: bool) -> Markup {
-        html! { @if self == Self::Partly && !is_verified { " " (unverified()) } }
+        html! { @if self == Self::Partly && !is_verified { " " (ui::unverified()) } }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use actix_web::HttpRequest;
 use flotilla_raft::{RepositoryName, Tag, named_enum};
@@ -13,13 +13,12 @@ use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
 use crate::cache::Fetcher;
 use crate::http::request::query;
 use crate::pages::addresses::{self, ROWS, SKIPPED_MAX, in_query};
-use crate::pages::paths::{is_in_path, manifests_beginning, repositories_in};
 use crate::pages::repository::RepositoryOrigin;
 use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::limited;
 use crate::registry::image::ShortDigest;
-use crate::registry::view::{Repository, View};
-use crate::trust::inspection::{About, Examiner, Inspection, ReadingEffort, SynopsisOf, Wanted, WantedRows};
+use crate::registry::view::{Repository, View, is_in_path};
+use crate::trust::inspection::{About, Examiner, Inspection, Wanted, WantedRows};
 
 /// The most first path segments that the page offers.
 const FOLDERS_MAX: usize = 300;
@@ -27,11 +26,8 @@ const FOLDERS_MAX: usize = 300;
 /// The most repositories that are sorted by pulls: as many as the pages of the list can show.
 pub(super) const SORTED_BY_PULLS_MAX: usize = SKIPPED_MAX + ROWS;
 
-/// How long a search may read descriptions or digests. The descriptions that it has read are remembered.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// How long the page may read the releases of its rows. Those that it does not get to are read for the next update.
-const RELEASES_TIMEOUT: Duration = Duration::from_millis(1500);
+pub(super) const RELEASES_TIMEOUT: Duration = Duration::from_millis(1500);
 
 named_enum! {
     /// The order of the list. Everything but names begins with the largest or the newest.
@@ -105,28 +101,22 @@ impl ListQuery {
         format!("/?sort={}&search={}&path={}", order.name(), in_query(&self.search), in_query(&self.path))
     }
 
-    /// How long [`Self::read`] may read files.
-    pub(super) fn timeout(&self) -> Duration {
-        if self.search.is_empty() { RELEASES_TIMEOUT } else { SEARCH_TIMEOUT + RELEASES_TIMEOUT }
-    }
-
+    /// `described` has the repositories whose descriptions match, and whether all were searched.
     pub(super) fn read(
         &self,
         examiner: &Examiner,
         view: &View,
         fetcher: &Fetcher,
+        (described, mut is_complete): (HashSet<RepositoryName>, bool),
         now_ms: u64,
     ) -> Result<RepositoryList, StorageError> {
         let search = self.search.as_str();
-        let digits = search.rsplit('@').next().unwrap_or_default();
-        let digest = ShortDigest::parse(digits).or_else(|| ShortDigest::parse(&format!("sha256:{digits}")));
         let mut manifests = HashMap::new();
-        let mut described = HashSet::new();
-        let is_complete = match &digest {
-            Some(digest) => self.find_manifests(digest, view, &mut manifests)?,
-            None if search.is_empty() => true,
-            None => self.find_described(examiner, view, &mut described)?,
-        };
+        if let Some(digest) = ShortDigest::parse_loosely(search) {
+            let found;
+            (found, is_complete) = view.manifests_beginning(&self.path, &digest)?;
+            manifests.extend(found.into_iter().map(|(repository, manifest)| (repository.name().clone(), manifest)));
+        }
         let terms = SearchTerms::of(search.split('@').next().unwrap_or_default());
         let can_be_name = !search.starts_with("sha256:") && !search.starts_with('@');
         let folders = RefCell::new(BTreeMap::new());
@@ -157,58 +147,6 @@ impl ListQuery {
             });
         }
         Ok(RepositoryList { rows, total, folders, is_partial: !is_complete })
-    }
-
-    /// Adds the first manifest of each repository whose digest begins like this. Returns whether all could be searched.
-    fn find_manifests(
-        &self,
-        digest: &ShortDigest,
-        view: &View,
-        found: &mut HashMap<RepositoryName, Digest>,
-    ) -> Result<bool, StorageError> {
-        let began = Instant::now();
-        let mut is_complete = true;
-        for (repository, _) in repositories_in(view, &self.path)? {
-            if began.elapsed() >= SEARCH_TIMEOUT {
-                return Ok(false);
-            }
-            let Some(manifests) = manifests_beginning(&repository, digest) else {
-                is_complete = false;
-                continue;
-            };
-            if let Some(manifest) = manifests.first() {
-                found.insert(repository.name().clone(), *manifest);
-            }
-        }
-        Ok(is_complete)
-    }
-
-    /// Adds the repositories whose descriptions match, unless their names do. Returns whether all could be searched.
-    fn find_described(
-        &self,
-        examiner: &Examiner,
-        view: &View,
-        found: &mut HashSet<RepositoryName>,
-    ) -> Result<bool, StorageError> {
-        let terms = SearchTerms::of(&self.search);
-        let mut releases = Vec::new();
-        for (repository, bytes) in repositories_in(view, &self.path)? {
-            if !terms.is_repository(repository.name().as_str()) {
-                releases.push(SynopsisOf::Release { repository, bytes });
-            }
-        }
-
-        let mut is_complete = true;
-        for (release, synopsis) in releases.iter().zip(examiner.synopses(&releases, ReadingEffort::Usual)?) {
-            is_complete &= synopsis.as_ref().is_some_and(|synopsis| !synopsis.is_partly_read);
-            if let SynopsisOf::Release { repository, .. } = release
-                && synopsis
-                    .is_some_and(|synopsis| terms.rank(repository.name().as_str(), &synopsis.description).is_some())
-            {
-                found.insert(repository.name().clone());
-            }
-        }
-        Ok(is_complete)
     }
 
     /// The wanted repositories on the page, and the number of those on all pages.

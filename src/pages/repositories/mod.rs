@@ -4,14 +4,19 @@ mod deleted;
 mod listing;
 mod table;
 
+use std::collections::HashSet;
+
 use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::RepositoryName;
 use maud::{Markup, html};
 
 use super::addresses;
 use super::layout::{Live, Page, Section};
+use super::search::names;
+use super::search::terms::SearchTerms;
 use super::ui::{self, Heading, Icon, Tab, Tone};
 use crate::access::Client;
+use crate::admission::workloads::Patience;
 use crate::api::cluster;
 use crate::api::status::Verdict;
 use crate::documents::access::Permission;
@@ -19,8 +24,9 @@ use crate::http::error::HttpError;
 use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::registry::view::View;
+use crate::trust::inspection::index::SearchScope;
 use crate::values::escape;
-use listing::{ListOrder, ListQuery, SORTED_BY_PULLS_MAX};
+use listing::{ListOrder, ListQuery, RELEASES_TIMEOUT, SORTED_BY_PULLS_MAX};
 
 /// The image that a new user is invited to copy.
 const FIRST: &str = "library/alpine";
@@ -78,9 +84,17 @@ async fn current(node: &Node, request: &HttpRequest, asked: &ListQuery) -> Resul
     let wanted = asked.clone();
     let seen = view.clone();
     let fetcher = node.fetcher.clone();
-    let read = node
-        .inspector
-        .examine(&view, asked.timeout(), move |examiner| Ok(wanted.read(examiner, &seen, &fetcher, now_ms)?));
+    let mut described = (HashSet::new(), true);
+    if !asked.search.is_empty() {
+        let terms = SearchTerms::of(&asked.search);
+        let scope = SearchScope { path: asked.path.clone(), ..SearchScope::default() };
+        let wait = Patience::Page.for_index();
+        described =
+            node.index.search(&view, scope, wait, move |searcher| Ok(names::described(searcher, &terms)?)).await?;
+    }
+    let read = node.inspector.examine(&view, RELEASES_TIMEOUT, move |examiner| {
+        Ok(wanted.read(examiner, &seen, &fetcher, described, now_ms)?)
+    });
     let list = read.await?;
     if list.total == 0 && asked.search.is_empty() && asked.path.is_empty() {
         return Ok(first_steps(&addresses::host(request).await?, view.client(), addresses::is_plain(request)));
@@ -88,7 +102,7 @@ async fn current(node: &Node, request: &HttpRequest, asked: &ListQuery) -> Resul
     Ok(html! {
         (table::form(asked, &list))
         @if list.is_partial {
-            (ui::note(Tone::Warning, "Not all descriptions and digests could be searched. Search again, or choose a path."))
+            (ui::note(Tone::Warning, "Not all descriptions and digests could be searched."))
         }
         @if asked.order == ListOrder::Pulls && list.total > SORTED_BY_PULLS_MAX as u64 { (not_all_sorted()) }
         @if list.rows.is_empty() { (nothing_found(asked, list.total)) } @else { (table::rows(asked, &list.rows, now_ms)) }

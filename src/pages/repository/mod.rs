@@ -17,6 +17,7 @@ use super::addresses::{self, crumbs_to, see};
 use super::layout::{Live, Page, Section};
 use super::ui::{self, Heading, Icon, Tab, Tone, limited};
 use crate::access::Client;
+use crate::admission::workloads::Patience;
 use crate::http::error::{Code, HttpError};
 use crate::http::request::client;
 use crate::node::Node;
@@ -62,7 +63,7 @@ pub(super) async fn show(
     let content = match found {
         RepositoryLookup::Found(mut contents) => {
             if let RepositoryTabContent::Images(found) = &mut contents.tab {
-                let users = node.workloads.users(&view, &name, true).await;
+                let users = node.workloads.users(&view, &name, Patience::Page).await;
                 for row in &mut found.rows {
                     users.add_to(&mut row.image, &row.in_pods);
                 }

@@ -1,59 +1,74 @@
-//! One search for repositories, tags, digests, commits and vulnerabilities.
+//! One search for repositories, tags and digests, and for the images with a vulnerability, a package, a commit, a layer or a base.
 
-mod groups;
+pub(super) mod names;
 pub(super) mod terms;
 
 use actix_web::{HttpRequest, HttpResponse, web};
+use flotilla_raft::named_enum;
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::addresses::in_query;
+use super::addresses::{self, in_query};
+use super::affected;
 use super::layout::{Page, Section};
-use super::paths::repositories_in;
-use super::ui::{self, Heading, Icon, Tone, counted, limited};
-use super::vulnerabilities::images::{self, CoveredImage, ScanTally};
-use crate::documents::access::Permission;
+use super::ui::{self, Heading, Icon, Tone, limited};
+use crate::admission::workloads::Patience;
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::registry::view::View;
-use crate::trust::inspection::{Examiner, ReadingEffort};
-use groups::SearchedImages;
+use crate::trust::inspection::index::{AnswerPage, Question, Searcher};
+use names::NameSearch;
 use terms::SearchTerms;
 
 /// The most characters of a search. The name of an image with a host, a tag and a digest fits.
 const TEXT_MAX: usize = 800;
 
 /// What can be searched for, each with an example.
-const EXAMPLES: [(&str, &str); 7] = [
+const EXAMPLES: [(&str, &str); 8] = [
     ("Words in a name or a description", "api payments"),
     ("The name of an image", "registry.example.com/payments/api:v1.4.0"),
     ("A tag", "v1.4"),
-    ("A digest, with at least 12 digits", "sha256:4f53cda18c2b"),
+    ("The digest of a manifest or a layer, with at least 12 digits", "sha256:4f53cda18c2b"),
     ("A commit, with at least 7 digits", "2cab84f"),
     ("The whole id of a vulnerability", "CVE-2021-44228"),
-    ("A package with a vulnerability", "log4j-core"),
+    ("A package, with or without a version", "log4j-core@2.14"),
+    ("A base image", "debian:12"),
 ];
 
-/// One search by one client.
-#[derive(Clone)]
-struct RegistrySearch {
-    view: View,
-    terms: SearchTerms,
-    effort: ReadingEffort,
-    /// The address of its page.
-    address: String,
+named_enum! {
+    /// A kind of result. Its name is the value of the parameter `only`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    enum ResultGroup {
+        Digests = "digests",
+        Layer = "layer",
+        Commit = "commit",
+        Repositories = "repositories",
+        Tags = "tags",
+        Base = "base",
+        Reports = "reports",
+    }
 }
 
-/// What a search has found in the repositories.
-#[derive(Default)]
-struct RegistryResults {
-    /// Why there may be more.
-    warnings: Vec<Markup>,
-    vulnerability: Option<Markup>,
-    other_groups: Vec<Markup>,
-    /// How far a search for a commit goes.
-    commit_remark: Option<Markup>,
+/// One search by one client.
+struct RegistrySearch {
+    view: View,
+    text: String,
+    terms: SearchTerms,
+    /// Only this group is shown, on any of its pages.
+    only: Option<ResultGroup>,
+    page: AnswerPage,
+    skipped: usize,
+    now_ms: u64,
+}
+
+/// The card of a group.
+struct GroupCard {
+    markup: Markup,
+    has_results: bool,
+    /// Whether it says something that matters even if other groups have results.
+    is_expected: bool,
+    is_complete: bool,
 }
 
 /// `GET /ui/search`
@@ -71,105 +86,90 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     }
 
     let view = View::of(&request)?;
-    let effort = images::effort(&request);
-    let address = format!("/ui/search?q={}", in_query(&text));
-    let search = RegistrySearch { view: view.clone(), terms: SearchTerms::of(&text), effort, address };
-    let asked = search.clone();
-    let found = node.inspector.examine(&view, effort, move |examiner| Ok(asked.in_repositories(examiner)?)).await?;
-    let is_vulnerability = found.vulnerability.is_some();
-    let mut running = None;
-    if client.may(Permission::Audit, None) && (is_vulnerability || search.terms.commit.is_some()) {
-        running = search.in_running(&node, is_vulnerability).await?;
-    }
-
-    let is_empty = !is_vulnerability && found.other_groups.is_empty();
-    let lead = html! { "Results for “" bdi { (limited(&text)) } "”" };
+    let only = query(&request, "only").unwrap_or_default();
+    let search = RegistrySearch {
+        view: view.clone(),
+        terms: SearchTerms::of(&text),
+        text: text.clone(),
+        only: ResultGroup::ALL.into_iter().find(|group| only == group.name()),
+        page: affected::page(&request),
+        skipped: addresses::skipped(&request),
+        now_ms: node.consensus.now_ms(),
+    };
+    let lead = html! {
+        "Results for “" bdi { (limited(&text)) } "”"
+        @if search.only.is_some() { ". " a href={ "/ui/search?q=" (in_query(&text)) } { "Show all kinds of results" } }
+    };
+    let results = node.search(&view, "", Patience::Page, move |searcher| Ok(search.results(searcher)?)).await?;
     Ok(page.show(&html! {
         (Heading { lead: Some(lead), ..Heading::new("Search") })
-        @for warning in &found.warnings { (warning) }
-        @if let Some(group) = &found.vulnerability { (group) }
-        @for group in &found.other_groups { (group) }
-        @if is_empty { (nothing(found.warnings.is_empty())) }
-        @if let Some(remark) = &found.commit_remark { (remark) }
-        @if let Some(running) = &running { (running) }
-        @if is_empty { (examples()) }
+        (results)
     }))
 }
 
 impl RegistrySearch {
-    fn in_repositories(&self, examiner: &Examiner) -> Result<RegistryResults, StorageError> {
-        let terms = &self.terms;
-        let mut found = RegistryResults::default();
-        let repositories = repositories_in(&self.view, "")?;
-        if let Some(digest) = &terms.digest {
-            let group = groups::digests(examiner, digest, &repositories, &mut found.warnings)?;
-            found.other_groups.extend(group);
+    fn results(&self, searcher: &Searcher<'_>) -> Result<Markup, StorageError> {
+        let mut cards = Vec::new();
+        for group in ResultGroup::ALL.into_iter().filter(|group| self.only.is_none_or(|only| only == *group)) {
+            cards.extend(self.card(searcher, group)?);
         }
-        if terms.words.is_empty() {
-            return Ok(found);
-        }
-
-        let releases = images::releases(examiner, repositories, self.effort)?;
-        found.warnings.extend(self.warnings(&releases));
-        let current = images::current(&releases);
-        found.vulnerability = groups::vulnerability(terms, &current, SearchedImages::Releases, terms.is_advisory);
-        if terms.commit.is_some() {
-            found.other_groups.extend(groups::commits(terms, &releases, SearchedImages::Releases));
-            found.commit_remark = Some(groups::without_commit(&releases, SearchedImages::Releases));
-        }
-        found.other_groups.extend(groups::repositories(terms, &releases));
-        found.other_groups.extend(groups::tags(terms, &releases));
-        found.other_groups.extend(groups::packages(terms, &current));
-        Ok(found)
+        let has_results = cards.iter().any(|card| card.has_results);
+        let is_nothing = !has_results && cards.iter().all(|card| card.is_complete && !card.is_expected);
+        // A text can mean several things. Once one meaning has results, the others only matter if they may have some.
+        cards.retain(|card| card.has_results || card.is_expected || (!card.is_complete && !has_results));
+        cards.sort_by_key(|card| !card.has_results);
+        let advice =
+            html! { p { "Check the spelling, or use fewer words. The search covers the images that you may pull." } };
+        Ok(html! {
+            @if is_nothing { (ui::empty(Icon::Search, "Nothing found", &advice)) }
+            @for card in &cards { (card.markup) }
+            @if !has_results && self.only.is_none() { (examples()) }
+        })
     }
 
-    /// Searches what runs for a vulnerability, or else for a commit; `None` if no cluster is known.
-    async fn in_running(self, node: &Node, is_vulnerability: bool) -> Result<Option<Markup>, HttpError> {
-        let Some(in_use) = node.workloads.images_in_use(&self.view).await? else { return Ok(None) };
-        let view = self.view.clone();
-        let effort = self.effort;
-        let read = node.inspector.examine(&view, effort, move |examiner| {
-            let running = images::running(examiner, &self.view, &in_use, "", effort)?;
-            let group = match is_vulnerability {
-                true => groups::vulnerability(&self.terms, &running, SearchedImages::Running, true),
-                false => groups::commits(&self.terms, &running, SearchedImages::Running),
-            };
-            Ok(Some(html! {
-                (images::cluster_warnings(&in_use))
-                (ScanTally::of(&running).cut_short(&self.address))
-                @if let Some(group) = &group { (group) }
-                @if !is_vulnerability { (groups::without_commit(&running, SearchedImages::Running)) }
-            }))
-        });
-        read.await
-    }
-
-    /// Why the search may have missed something in these releases.
-    fn warnings(&self, releases: &[CoveredImage]) -> Vec<Markup> {
-        let mut warnings = Vec::new();
-        let tally = ScanTally::of(releases);
-        if tally.unread > 0 {
-            warnings.push(tally.cut_short(&self.address));
-        }
-        let read = || releases.iter().filter_map(|image| image.synopsis.as_deref());
-        let crowded = read().filter(|synopsis| synopsis.has_more_tags).count() as u64;
-        if crowded > 0 && !self.terms.is_advisory {
-            let subject = counted(crowded, "repository has", "repositories have");
-            warnings.push(ui::note(Tone::Warning, format!("{subject} too many tags to search them all.")));
-        }
-        let partly_read = read().filter(|synopsis| synopsis.is_partly_read).count() as u64;
-        if partly_read > 0 {
-            let subject = counted(partly_read, "release", "releases");
-            warnings.push(ui::note(Tone::Warning, format!("{subject} could only be read in part.")));
-        }
-        warnings
+    /// `None` if the text cannot have the meaning that the group is about.
+    fn card(&self, searcher: &Searcher<'_>, group: ResultGroup) -> Result<Option<GroupCard>, StorageError> {
+        let address = format!("/ui/search?q={}&only={}", in_query(&self.text), group.name());
+        let names =
+            NameSearch { searcher, view: &self.view, terms: &self.terms, address: &address, skipped: self.skipped };
+        let is_digest = self.terms.words.is_empty();
+        let (title, question) = match group {
+            ResultGroup::Digests => return names.digests(),
+            ResultGroup::Repositories => return names.repositories(),
+            ResultGroup::Tags => return names.tags(),
+            ResultGroup::Layer => ("Images with this layer", Question::layer(&self.text)),
+            ResultGroup::Commit => ("Images built from this commit", Question::commit(&self.text)),
+            ResultGroup::Base => ("Images built on this base", Question::base(self.terms.image_name())),
+            ResultGroup::Reports if is_digest => return Ok(None),
+            ResultGroup::Reports => match Question::guess(&self.text) {
+                Ok(question @ Question::Vulnerability(_)) => ("Images with this vulnerability", Ok(question)),
+                Ok(question @ Question::Package(_)) => ("Images with this package", Ok(question)),
+                Ok(question) => ("Images with this vulnerability or package", Ok(question)),
+                Err(reason) => return Ok(Some(GroupCard::warning(&format!("No report was searched: {reason}.")))),
+            },
+        };
+        let Ok(question) = question else { return Ok(None) };
+        let found = searcher.ask(&question, self.page)?;
+        let has_results = found.affected_count() > 0;
+        let is_expected = match &question {
+            _ if self.only.is_some() => true,
+            Question::Vulnerability(_) => true,
+            // A repository may have the name of the package that somebody is worried about.
+            Question::Package(_) | Question::Either(_) => !found.is_complete() && !self.text.contains([':', '/', ' ']),
+            // Any word could be the name of a base.
+            Question::Base(name) if name.pointer().is_none() && !has_results => return Ok(None),
+            _ => false,
+        };
+        let advisory = html! { @if let Question::Vulnerability(id) = &question { (ui::advisory(id)) } };
+        let markup = ui::card(title, &advisory, &affected::answer(&question, &found, self.page, &address, self.now_ms));
+        Ok(Some(GroupCard { markup, has_results, is_expected, is_complete: found.is_complete() }))
     }
 }
 
-fn nothing(is_complete: bool) -> Markup {
-    let title = if is_complete { "Nothing found" } else { "Nothing found so far" };
-    let advice = html! { p { "Check the spelling, or use fewer words. The search covers the repositories that you may pull from." } };
-    ui::empty(Icon::Search, title, &advice)
+impl GroupCard {
+    fn warning(sentence: &str) -> Self {
+        Self { markup: ui::note(Tone::Warning, sentence), has_results: false, is_expected: false, is_complete: false }
+    }
 }
 
 fn examples() -> Markup {

@@ -18,7 +18,7 @@ pub(super) use moment::{moment, to_minute, with_exact_time, with_readable_times,
 pub(super) use text::{
     account, ago, ago_at, by, capitalized, counted, limited, number, short, source_link, time_span, with_quotes,
 };
-pub(super) use trust::{findings, severity, signature};
+pub(super) use trust::{findings, severity, signature, unverified};
 
 named_enum! {
     /// What kind of news something is. The words must say it, too.

@@ -10,6 +10,11 @@ use crate::trust::scans::Severity;
 /// How many severities [`findings`] names.
 const SEVERITIES_MAX: usize = 2;
 
+/// Marks a statement for which no signer of this registry vouches.
+pub(in crate::pages) fn unverified() -> Markup {
+    html! { span title="Anybody who may push could have written it" { (badge(Tone::Neutral, None, "Unverified")) } }
+}
+
 /// A severity with a text, such as `2 critical`. The number of filled bars tells it apart without colour.
 pub(in crate::pages) fn severity(severity: Severity, text: impl Render) -> Markup {
     let filled = match severity {

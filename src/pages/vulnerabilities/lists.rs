@@ -1,145 +1,129 @@
-//! The tables of findings: a row for each image, or for each vulnerability. The worst come first.
+//! The tables of findings: a row for each image, or for each vulnerability.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
+use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::images::{CoveredImage, fix, rating, unverified};
-use super::{FindingsQuery, FindingsTab};
-use crate::pages::addresses::{ROWS, in_query, neighbours};
-use crate::pages::ui::{self, Tone, capitalized, counted, limited, number};
-use crate::trust::inspection::{ListedFinding, ScanCoverage};
+use super::{FindingsQuery, SeverityFilters};
+use crate::pages::addresses::{ROWS, in_query};
+use crate::pages::affected::{pager, title};
+use crate::pages::ui::{self, Tone, capitalized, counted, limited, number, unverified};
+use crate::trust::inspection::index::{FindingFilter, GapKind, ImageFindings, IndexedFinding, Searcher};
 use crate::trust::scans::Severity;
 
-/// A number for each severity, the worst first.
-type PerSeverity = [u64; Severity::ALL.len()];
-
-/// How many findings there are of each severity.
-pub(super) fn count<'a>(findings: impl Iterator<Item = &'a ListedFinding>) -> PerSeverity {
-    let mut counts = PerSeverity::default();
-    for finding in findings {
-        counts[finding.severity as usize] += 1;
-    }
-    counts
-}
-
-/// The findings of an image that pass the filters. If its name has the text, its findings need not.
-fn matching<'a>(asked: &'a FindingsQuery, image: &'a CoveredImage) -> impl Iterator<Item = &'a ListedFinding> {
-    let is_named = has_text(&image.name, &asked.text);
-    image.findings().filter(move |finding| {
-        let cells = [&finding.id, &finding.aliases, &finding.package];
-        asked.severity.is_none_or(|mildest| finding.severity <= mildest)
-            && (is_named || cells.iter().any(|cell| has_text(cell, &asked.text)))
-    })
-}
-
-fn has_text(cell: &str, text: &str) -> bool {
-    text.is_empty() || cell.as_bytes().windows(text.len()).any(|part| part.eq_ignore_ascii_case(text.as_bytes()))
-}
-
-/// An image with the findings that pass the filters.
-struct ImageFindings<'a> {
-    image: &'a CoveredImage,
-    counts: PerSeverity,
-    /// Whether it may have more.
-    is_unknown: bool,
-}
-
-/// A table with a row for each image; `None` if no image passes the filters.
-pub(super) fn by_image(asked: &FindingsQuery, images: &[CoveredImage]) -> Option<Markup> {
-    let mut rows = Vec::new();
-    for image in images {
-        let coverage = image.synopsis.as_ref().map(|synopsis| &synopsis.coverage);
-        let counts = count(matching(asked, image));
-        let is_named = asked.severity.is_none() && has_text(&image.name, &asked.text);
-        if coverage != Some(&ScanCoverage::NoImage) && (is_named || counts != PerSeverity::default()) {
-            rows.push(ImageFindings { image, counts, is_unknown: coverage != Some(&ScanCoverage::Complete) });
-        }
+/// A table with a row for each image; `None` if no image passes the filters. What runs comes first, and then the worst.
+pub(super) fn by_image(
+    searcher: &Searcher<'_>,
+    asked: &FindingsQuery,
+    images: &[ImageFindings<'_>],
+    filter: &FindingFilter,
+    severities: &SeverityFilters,
+) -> Result<Option<Markup>, StorageError> {
+    let filters = severities.each_ref().map(|severity| severity.and(filter));
+    let mut rows = Vec::from_iter(images.iter().map(|image| (image, filters.each_ref().map(|it| image.count(it)))));
+    if asked.is_unknown {
+        rows.retain(|(image, _)| image.gap.is_some());
+    } else if asked.is_filtered() {
+        rows.retain(|(_, counts)| counts.iter().any(|count| *count > 0));
     }
     if rows.is_empty() {
-        return None;
+        return Ok(None);
     }
-    rows.sort_by_key(|row| Reverse((row.counts, row.is_unknown)));
-    let head = html! {
-        th { @if asked.tab == FindingsTab::Running { "Image" } @else { "Repository" } }
-        th { "Findings" }
-        th.number { "With a fix" }
-        th { "Scan" }
-    };
-    let body = html! { @for row in rows.iter().skip(asked.skipped).take(ROWS) { (image_row(asked, row)) } };
-    Some(html! {
-        (ui::flowing_table("Findings of each image", &head, &body))
-        (pager(asked, rows.len(), &counted(rows.len() as u64, "image", "images")))
-    })
-}
+    rows.sort_by_key(|(image, counts)| Reverse((image.candidate.runs(), *counts, image.gap.is_some())));
 
-fn image_row(asked: &FindingsQuery, row: &ImageFindings<'_>) -> Markup {
-    let has_findings = row.counts != PerSeverity::default();
-    let fixable = matching(asked, row.image).filter(|finding| !finding.fixed.is_empty()).count();
-    let parameters = if !has_findings {
-        String::new()
-    } else if has_text(&row.image.name, &asked.text) {
-        "&findings=".to_owned()
-    } else {
-        format!("&findings={}", in_query(&asked.text))
-    };
-    html! { tr {
-        td.name { (row.image.title(&parameters)) }
-        td { span.row {
-            @for (severity, count) in Severity::ALL.into_iter().zip(row.counts) {
-                @if count > 0 { (ui::severity(severity, format!("{} {severity}", number(count)))) }
+    let mut body = Vec::new();
+    for (image, counts) in rows.iter().skip(asked.skipped).take(ROWS) {
+        let first = image.matching(filter).next();
+        let parameters = match first {
+            None => String::new(),
+            Some(_) if asked.text.is_empty() => "&findings=".to_owned(),
+            // The text may be the name of the package's source, which the page of the image does not know.
+            Some(finding) if finding.package.source.to_lowercase().contains(&asked.text.to_lowercase()) => {
+                "&findings=".to_owned()
             }
-            @if !has_findings { small { @if row.is_unknown { "Unknown" } @else { "No findings" } } }
-        } }
-        @if has_findings { td.number data-label="With a fix" { (number(fixable as u64)) } } @else { td {} }
-        td.wrap { (scan_state(row.image)) }
-    } }
+            Some(_) => format!("&findings={}", in_query(asked.text.split(['@', ' ']).next().unwrap_or_default())),
+        };
+        let fixable = image.matching(filter).filter(|finding| !finding.vulnerability.fixed.is_empty()).count();
+        body.push(html! { tr {
+            td.name { (title(&searcher.describe(image.candidate)?, &parameters)) }
+            td { span.row {
+                @for (severity, count) in Severity::ALL.into_iter().zip(*counts) {
+                    @if count > 0 { (ui::severity(severity, format!("{} {severity}", number(count)))) }
+                }
+                @if first.is_none() { small { @if image.gap.is_some() { "Unknown" } @else { "No findings" } } }
+            } }
+            @if first.is_some() { td.number data-label="With a fix" { (number(fixable as u64)) } } @else { td {} }
+            td.wrap { (scan_state(image)) }
+        } });
+    }
+    let head = html! { th { "Image" } th { "Findings" } th.number { "With a fix" } th { "Scan" } };
+    let total = rows.len() as u64;
+    let address = format!("{}{}", asked.address(asked.tab), if asked.is_unknown { "&unknown" } else { "" });
+    Ok(Some(html! {
+        (ui::flowing_table("Findings of each image", &head, &html! { @for row in &body { (row) } }))
+        (pager(&address, asked.skipped, total, &counted(total, "image", "images")))
+    }))
 }
 
 /// How far the findings of an image can be relied on.
-fn scan_state(image: &CoveredImage) -> Markup {
-    let Some(synopsis) = &image.synopsis else { return ui::badge(Tone::Warning, None, "Not read yet") };
-    let has_claims = synopsis.is_unverified || image.findings().any(|finding| !finding.is_verified);
-    match &synopsis.coverage {
-        ScanCoverage::NoImage | ScanCoverage::Unscanned => ui::badge(Tone::Warning, None, "Not scanned"),
-        ScanCoverage::Incomplete(reason) => html! {
-            span.row {
-                (ui::badge(Tone::Warning, None, "Incomplete"))
-                @if has_claims { (unverified()) }
-            }
-            small { bdi { (capitalized(limited(reason))) } "." }
-        },
-        ScanCoverage::Complete if synopsis.is_unverified => unverified(),
-        ScanCoverage::Complete if has_claims => html! { small { "Partly signed reports" } },
-        ScanCoverage::Complete => html! { small { "Signed report" } },
+fn scan_state(image: &ImageFindings<'_>) -> Markup {
+    let Some(gap) = &image.gap else {
+        return html! {
+            @if image.is_unverified { (unverified()) }
+            @else if image.has_claims() { small { "Partly signed reports" } }
+            @else { small { "Signed report" } }
+        };
+    };
+    let state = match gap.kind {
+        GapKind::NotIndexed => "Not indexed",
+        GapKind::NoReport => "Not scanned",
+        GapKind::Outdated => "Outdated",
+        GapKind::Incomplete => "Incomplete",
+    };
+    html! {
+        span.row {
+            (ui::badge(Tone::Warning, None, state))
+            @if image.is_unverified || image.has_claims() { (unverified()) }
+        }
+        @if gap.reason != "no scan" { small { bdi { (capitalized(limited(&gap.reason))) } "." } }
     }
 }
 
 /// A vulnerability with the images that have it.
 struct SpreadFinding<'a> {
     /// The worst of its findings. A verified one is preferred, so that no pusher can change what others see here.
-    example: &'a ListedFinding,
+    example: IndexedFinding<'a>,
     has_other_packages: bool,
     images: u64,
+    running: u64,
     /// The index of the image that was counted last.
     last_image: Option<usize>,
 }
 
-/// A table with a row for each vulnerability; `None` if no finding passes the filters.
-pub(super) fn by_vulnerability(asked: &FindingsQuery, images: &[CoveredImage]) -> Option<Markup> {
+/// A table with a row for each vulnerability, the worst first; `None` if no finding passes the filters.
+pub(super) fn by_vulnerability(
+    asked: &FindingsQuery,
+    images: &[ImageFindings<'_>],
+    filter: &FindingFilter,
+) -> Option<Markup> {
+    let rank = |finding: &IndexedFinding<'_>| (!finding.is_verified, finding.vulnerability.severity);
     let mut by_id = HashMap::new();
     for (index, image) in images.iter().enumerate() {
-        for finding in matching(asked, image) {
-            let first = SpreadFinding { example: finding, has_other_packages: false, images: 0, last_image: None };
-            let spread = by_id.entry(finding.id.as_str()).or_insert(first);
-            spread.has_other_packages |= spread.example.package != finding.package;
-            if (!finding.is_verified, finding.severity) < (!spread.example.is_verified, spread.example.severity) {
+        for finding in image.matching(filter) {
+            let first =
+                SpreadFinding { example: finding, has_other_packages: false, images: 0, running: 0, last_image: None };
+            let spread = by_id.entry(&finding.vulnerability.id).or_insert(first);
+            spread.has_other_packages =
+                spread.has_other_packages || spread.example.package.name != finding.package.name;
+            if rank(&finding) < rank(&spread.example) {
                 spread.example = finding;
             }
             if spread.last_image != Some(index) {
                 spread.last_image = Some(index);
                 spread.images += 1;
+                spread.running += u64::from(image.candidate.runs());
             }
         }
     }
@@ -148,8 +132,8 @@ pub(super) fn by_vulnerability(asked: &FindingsQuery, images: &[CoveredImage]) -
     }
     let mut rows = Vec::from_iter(by_id.into_values());
     rows.sort_unstable_by_key(|row| {
-        let example = row.example;
-        (example.severity, !example.is_verified, Reverse(row.images), example.id.as_str())
+        let IndexedFinding { vulnerability, is_verified, .. } = row.example;
+        (vulnerability.severity, !is_verified, Reverse((row.running, row.images)), &vulnerability.id)
     });
     let head = html! {
         th { "Vulnerability" }
@@ -159,36 +143,32 @@ pub(super) fn by_vulnerability(asked: &FindingsQuery, images: &[CoveredImage]) -
         th.number { "Found in" }
     };
     let body = html! { @for row in rows.iter().skip(asked.skipped).take(ROWS) { (vulnerability_row(row)) } };
+    let total = rows.len() as u64;
     Some(html! {
         (ui::flowing_table("Vulnerabilities", &head, &body))
-        (pager(asked, rows.len(), &counted(rows.len() as u64, "vulnerability", "vulnerabilities")))
+        (pager(&asked.address(asked.tab), asked.skipped, total, &counted(total, "vulnerability", "vulnerabilities")))
     })
 }
 
 fn vulnerability_row(row: &SpreadFinding<'_>) -> Markup {
-    let finding = row.example;
+    let IndexedFinding { vulnerability, package, is_verified } = row.example;
+    let severity = vulnerability.severity;
     html! { tr {
-        td.name { (ui::advisory(&finding.id)) }
-        td { (rating(finding)) }
+        td.name { (ui::advisory(&vulnerability.id)) }
+        td { span.row {
+            (ui::severity(severity, capitalized(&severity.to_string())))
+            @if !is_verified { (unverified()) }
+        } }
         td.wrap data-label="Package" {
-            bdi { (finding.package) }
+            bdi { (package.name) }
             @if row.has_other_packages { " " span.muted { "and others" } }
         }
-        td.wrap data-label="Fixed in" { (fix(finding)) }
+        td.wrap data-label="Fixed in" {
+            @if vulnerability.fixed.is_empty() { span.muted { "No known fix" } } @else { bdi { (vulnerability.fixed) } }
+        }
         td.number data-label="Found in" {
-            a href={ "/ui/search?q=" (in_query(&finding.id)) } { (counted(row.images, "image", "images")) }
+            a href={ "/ui/search?q=" (in_query(&vulnerability.id)) } { (counted(row.images, "image", "images")) }
+            @if row.running > 0 { div { small { (number(row.running)) " running" } } }
         }
     } }
-}
-
-/// `all` is the number of `rows` with its noun.
-fn pager(asked: &FindingsQuery, rows: usize, all: &str) -> Markup {
-    let end = rows.min(asked.skipped + ROWS);
-    let summary = if rows <= ROWS || asked.skipped >= rows {
-        all.to_owned()
-    } else {
-        format!("{} to {} of {all}", number(asked.skipped as u64 + 1), number(end as u64))
-    };
-    let (previous, next) = neighbours(&format!("{}&skip=", asked.address(asked.tab)), asked.skipped, end < rows);
-    ui::pager(summary, previous, next)
 }

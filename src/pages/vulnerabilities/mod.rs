@@ -1,23 +1,25 @@
-//! The findings of each repository's current images and, for auditors, of what runs.
+//! The findings of all images that have a tag or run.
 
-pub(super) mod images;
 mod lists;
 
 use actix_web::{HttpRequest, HttpResponse, web};
+use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::addresses::{self, in_query};
 use super::layout::{Page, Section};
-use super::paths::repositories_in;
-use super::ui::{self, Heading, Icon, Tab, counted, limited, number};
+use super::ui::{self, Heading, Icon, Tab, Tone, capitalized, counted, limited, number};
+use crate::admission::workloads::Patience;
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
 use crate::node::Node;
-use crate::registry::view::View;
-use crate::trust::inspection::ReadingEffort;
+use crate::registry::view::{View, parse_path};
+use crate::trust::inspection::index::{FindingFilter, GapCounts, ImageFindings, Question, SearchScope, Searcher};
 use crate::trust::scans::Severity;
-use images::{CoveredImage, ScanTally};
+
+/// A filter for each severity, the worst first.
+type SeverityFilters = [FindingFilter; Severity::ALL.len()];
 
 /// The choices of the filter for severities.
 const SEVERITIES: [(Severity, &str); 4] = [
@@ -29,18 +31,18 @@ const SEVERITIES: [(Severity, &str); 4] = [
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FindingsTab {
-    Repositories,
+    Images,
     Vulnerabilities,
     Running,
 }
 
 impl FindingsTab {
-    const ALL: [Self; 3] = [Self::Repositories, Self::Vulnerabilities, Self::Running];
+    const ALL: [Self; 3] = [Self::Images, Self::Vulnerabilities, Self::Running];
 
     /// Its value in the parameter `tab`.
     fn key(self) -> &'static str {
         match self {
-            Self::Repositories => "repositories",
+            Self::Images => "repositories",
             Self::Vulnerabilities => "vulnerabilities",
             Self::Running => "running",
         }
@@ -48,7 +50,7 @@ impl FindingsTab {
 
     fn name(self) -> &'static str {
         match self {
-            Self::Repositories => "By repository",
+            Self::Images => "By image",
             Self::Vulnerabilities => "By vulnerability",
             Self::Running => "What runs",
         }
@@ -63,23 +65,27 @@ struct FindingsQuery {
     path: String,
     /// The mildest severity that is listed; `None` lists all findings, and the images without any.
     severity: Option<Severity>,
-    /// A part of a name, an id or a package.
+    /// The id of a vulnerability, or a package.
     text: String,
     skipped: usize,
-    may_audit: bool,
+    /// Lists the images that could not be judged.
+    is_unknown: bool,
+    /// Whether the client may know of anything that runs.
+    knows_workloads: bool,
 }
 
 impl FindingsQuery {
-    fn of(request: &HttpRequest, may_audit: bool) -> Self {
+    fn of(request: &HttpRequest, knows_workloads: bool) -> Self {
         let tab = query(request, "tab").unwrap_or_default();
         let severity = query(request, "severity").unwrap_or_default();
         Self {
-            tab: FindingsTab::ALL.into_iter().find(|one| one.key() == tab).unwrap_or(FindingsTab::Repositories),
-            path: limited(query(request, "path").unwrap_or_default().trim().trim_matches('/')).to_lowercase(),
+            tab: FindingsTab::ALL.into_iter().find(|one| one.key() == tab).unwrap_or(FindingsTab::Images),
+            path: parse_path(limited(&query(request, "path").unwrap_or_default())),
             severity: Severity::ALL.into_iter().find(|one| one.to_string() == severity),
             text: limited(query(request, "search").unwrap_or_default().trim()).to_owned(),
             skipped: addresses::skipped(request),
-            may_audit,
+            is_unknown: query(request, "unknown").is_some(),
+            knows_workloads,
         }
     }
 
@@ -105,18 +111,24 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let client = client(&request)?;
     let freshness = node.catch_up().await?;
     let view = View::of(&request)?;
-    let asked = FindingsQuery::of(&request, client.may(Permission::Audit, None));
-    let effort = images::effort(&request);
+    let knows_workloads = client.confined_to(Permission::Audit).is_none_or(|teams| !teams.is_empty());
+    let asked = FindingsQuery::of(&request, knows_workloads);
+    let is_only_running = asked.tab == FindingsTab::Running;
     let lead = match asked.tab {
         FindingsTab::Running => "What scans have found in the images that run in Kubernetes.",
-        _ if asked.may_audit => {
-            "What scans have found in the newest release, the tag latest and the last push of each repository, and in what runs."
-        }
-        _ => "What scans have found in the newest release, the tag latest and the last push of each repository.",
+        _ if knows_workloads => "What scans have found in all images that have a tag or run.",
+        _ => "What scans have found in all images that have a tag.",
     };
-    let body = match asked.tab {
-        FindingsTab::Running => of_running(&node, &view, asked, effort).await?,
-        _ => of_releases(&node, &view, asked, effort).await?,
+    let in_use = node.workloads.images_in_use(&view, Patience::Page).await;
+    let body = if in_use.is_none() && is_only_running {
+        let advice = html! { p {
+            "Install Flotilla with its Helm chart, set " code { "kubeconfig" } " or add a reporter to see the findings of what runs."
+        } };
+        html! { (tabs(&asked)) (ui::empty(Icon::Server, "No Kubernetes cluster is connected", &advice)) }
+    } else {
+        let scope = SearchScope { path: asked.path.clone(), in_use: in_use.unwrap_or_default(), is_only_running };
+        let wait = Patience::Page.for_index();
+        node.index.search(&view, scope, wait, move |searcher| Ok(overview(searcher, &asked)?)).await?
     };
     let content = html! {
         (Heading { lead: Some(html! { (lead) }), ..Heading::new("Vulnerabilities") })
@@ -125,117 +137,78 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     Ok(Page { freshness, ..Page::new("Vulnerabilities", Section::Vulnerabilities, &client) }.show(&content))
 }
 
-async fn of_releases(
-    node: &Node,
-    view: &View,
-    asked: FindingsQuery,
-    effort: ReadingEffort,
-) -> Result<Markup, HttpError> {
-    let in_use = if asked.may_audit { node.workloads.images_in_use(view).await? } else { None };
-    let in_use = in_use.unwrap_or_default();
-    let seen = view.clone();
-    let read = node.inspector.examine(view, effort, move |examiner| {
-        let running = images::running(examiner, &seen, &in_use, &asked.path, effort)?;
-        let releases = images::releases(examiner, repositories_in(&seen, &asked.path)?, effort)?;
-        let mut all = images::current(&releases);
-        images::add_others(&mut all, running);
-        Ok(html! { (images::cluster_warnings(&in_use)) (overview(&asked, &all)) })
-    });
-    read.await
-}
-
-async fn of_running(
-    node: &Node,
-    view: &View,
-    asked: FindingsQuery,
-    effort: ReadingEffort,
-) -> Result<Markup, HttpError> {
-    let Some(in_use) = node.workloads.images_in_use(view).await? else {
-        let advice = html! { p {
-            "Install Flotilla with its Helm chart, set " code { "kubeconfig" } " or add a reporter to see the findings of what runs."
-        } };
-        return Ok(html! {
-            (tabs(&asked))
-            (ui::empty(Icon::Server, "No Kubernetes cluster is connected", &advice))
-        });
+/// The page below its heading.
+fn overview(searcher: &Searcher<'_>, asked: &FindingsQuery) -> Result<Markup, StorageError> {
+    let images = searcher.findings()?;
+    let mut gaps = GapCounts::default();
+    for gap in images.iter().filter_map(|image| image.gap.as_ref()) {
+        gaps.add(gap.kind);
+    }
+    let severities = Severity::ALL.map(|wanted| searcher.severity_filter(|severity| severity == wanted));
+    let mut filter = searcher.severity_filter(|severity| asked.severity.is_none_or(|mildest| severity <= mildest));
+    let question = (!asked.text.is_empty()).then(|| Question::guess(&asked.text));
+    if let Some(Ok(question)) = &question {
+        filter = filter.and(&searcher.filter(question));
+    }
+    let list = match (&question, asked.tab) {
+        (Some(Err(reason)), _) => Some(ui::note(Tone::Warning, format!("Nothing was searched: {reason}."))),
+        (_, FindingsTab::Vulnerabilities) => lists::by_vulnerability(asked, &images, &filter),
+        _ => lists::by_image(searcher, asked, &images, &filter, &severities)?,
     };
-    let seen = view.clone();
-    let read = node.inspector.examine(view, effort, move |examiner| {
-        let running = images::running(examiner, &seen, &in_use, &asked.path, effort)?;
-        Ok(html! {
-            (images::cluster_warnings(&in_use))
-            (overview(&asked, &running))
-        })
-    });
-    read.await
-}
-
-/// The page below its heading. This goes through all findings, so it belongs on a blocking thread.
-fn overview(asked: &FindingsQuery, images: &[CoveredImage]) -> Markup {
-    let tally = ScanTally::of(images);
-    let list = match asked.tab {
-        FindingsTab::Vulnerabilities => lists::by_vulnerability(asked, images),
-        FindingsTab::Repositories | FindingsTab::Running => lists::by_image(asked, images),
-    };
-    html! {
-        (tally.cut_short(&asked.address(asked.tab)))
-        (figures(images, &tally))
+    let is_complete = gaps.sum() == 0 && searcher.warnings().is_empty();
+    Ok(html! {
+        @for warning in searcher.warnings() { (ui::note(Tone::Warning, format!("{}.", capitalized(warning)))) }
+        @if gaps.sum() > 0 { (not_judged(asked, &gaps, images.len())) }
+        (figures(&images, &severities, &gaps))
         (tabs(asked))
         (filters(asked))
-        (list.unwrap_or_else(|| nothing(asked, &tally)))
-    }
+        (list.unwrap_or_else(|| nothing(asked, images.len(), is_complete)))
+    })
 }
 
-/// How many findings of a severity there are, and in how many images.
-#[derive(Default, Clone, Copy)]
-struct SeverityTotal {
-    findings: u64,
-    images: u64,
+fn not_judged(asked: &FindingsQuery, gaps: &GapCounts, total: usize) -> Markup {
+    let tab = if asked.tab == FindingsTab::Running { asked.tab } else { FindingsTab::Images };
+    ui::note(
+        Tone::Warning,
+        html! {
+            (number(gaps.sum())) " of " (counted(total as u64, "image", "images"))
+            " could not be judged, and may have other findings: " (gaps.in_words("a scan")) ". "
+            @if asked.is_unknown {
+                "They are listed below. " a href=(asked.address(tab)) { "Back to the findings" }
+            } @else {
+                a href={ (asked.address(tab)) "&unknown" } { "List them" }
+            }
+        },
+    )
 }
 
-fn figures(images: &[CoveredImage], tally: &ScanTally) -> Markup {
-    let mut totals = [SeverityTotal::default(); Severity::ALL.len()];
-    let mut affected = 0;
-    for image in images {
-        let counts = lists::count(image.findings());
-        affected += u64::from(counts.iter().any(|count| *count > 0));
-        for (total, count) in totals.iter_mut().zip(counts) {
-            total.findings += count;
-            total.images += u64::from(count > 0);
-        }
-    }
+fn figures(images: &[ImageFindings<'_>], severities: &SeverityFilters, gaps: &GapCounts) -> Markup {
+    let affected = images.iter().filter(|image| image.has_findings()).count() as u64;
     // Without any scan, a zero would look like good news.
-    let is_known = tally.scanned > 0 || affected > 0;
+    let is_known = gaps.sum() < images.len() as u64 || affected > 0;
     let figure = |value: u64| if is_known { number(value) } else { "–".to_owned() };
     let of_severity = |label: &str, severity: Severity| {
-        let total = totals[severity as usize];
-        let remark = if is_known {
-            format!("in {}", counted(total.images, "image", "images"))
-        } else {
-            "No scan is known".to_owned()
-        };
-        ui::stat(label, figure(total.findings), remark)
+        let counts = Vec::from_iter(images.iter().map(|image| image.count(&severities[severity as usize])));
+        let with_any = counted(counts.iter().filter(|count| **count > 0).count() as u64, "image", "images");
+        let remark = if is_known { format!("in {with_any}") } else { "No scan is known".to_owned() };
+        ui::stat(label, figure(counts.iter().sum()), remark)
     };
 
-    let mut all = format!("of {}", number(tally.total()));
-    if tally.unverified > 0 {
-        all.push_str(&format!(", {} with unverified scans", number(tally.unverified)));
+    let mut all = format!("of {}", number(images.len() as u64));
+    let unverified = images.iter().filter(|image| image.is_unverified).count() as u64;
+    if unverified > 0 {
+        all.push_str(&format!(", {} with unverified scans", number(unverified)));
     }
-    let incomplete = match tally.incomplete {
-        0 => String::new(),
-        count => format!("{} more without a complete scan", number(count)),
-    };
     html! { div.stats {
         (of_severity("Critical findings", Severity::Critical))
         (of_severity("High findings", Severity::High))
         (ui::stat("Affected images", figure(affected), all))
-        (ui::stat("Not scanned", number(tally.unscanned), incomplete))
-        (ui::stat("Not read yet", number(tally.unread), if tally.unread > 0 { "Reload to read more" } else { "" }))
+        (ui::stat("Not judged", number(gaps.sum()), ""))
     } }
 }
 
 fn tabs(asked: &FindingsQuery) -> Markup {
-    let shown = FindingsTab::ALL.into_iter().filter(|tab| asked.may_audit || *tab != FindingsTab::Running);
+    let shown = FindingsTab::ALL.into_iter().filter(|tab| asked.knows_workloads || *tab != FindingsTab::Running);
     let tabs = Vec::from_iter(shown.map(|tab| Tab::new(tab.name(), asked.address(tab))));
     ui::tabs("Views of the findings", &tabs, asked.tab.name())
 }
@@ -244,7 +217,7 @@ fn filters(asked: &FindingsQuery) -> Markup {
     html! { form.filters method="get" action="/ui/vulnerabilities" role="search" aria-label="Findings" {
         input type="hidden" name="tab" value=(asked.tab.key());
         label {
-            "Name, CVE or package"
+            "CVE or package"
             input type="search" name="search" value=(asked.text) autocapitalize="none";
         }
         label {
@@ -265,16 +238,18 @@ fn filters(asked: &FindingsQuery) -> Markup {
 }
 
 /// What stands in the place of a list without rows.
-fn nothing(asked: &FindingsQuery, tally: &ScanTally) -> Markup {
-    if tally.total() == 0 {
+fn nothing(asked: &FindingsQuery, images: usize, is_complete: bool) -> Markup {
+    if images == 0 {
         let title = if asked.path.is_empty() { "No images to show" } else { "No images in this path" };
         let advice = html! { p { "Findings appear here once the scanner runs, or a report is attached to an image." } };
         return ui::empty(Icon::Bug, title, &advice);
     }
     let title = if asked.is_filtered() { "No known finding matches" } else { "No known findings" };
-    let advice = html! { p {
-        @if tally.unknown() == 0 { "Every image has a complete scan. " }
-        (tally.caveats())
-    } };
+    let advice = html! {
+        p { @if is_complete { "Every image has a complete scan." } @else { "This is not an all-clear: see the warning above." } }
+        @if !asked.text.is_empty() {
+            p { "A package without findings is not listed here. " a href={ "/ui/search?q=" (in_query(&asked.text)) } { "Search for it" } }
+        }
+    };
     ui::empty(Icon::Bug, title, &advice)
 }

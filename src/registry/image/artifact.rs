@@ -1,5 +1,7 @@
 //! What a manifest stands for: an image, a chart, a model or something else.
 
+use serde::{Deserialize, Serialize};
+
 use super::Descriptor;
 use super::manifest::Manifest;
 use crate::values::escape;
@@ -24,7 +26,7 @@ const DOCKER_MODEL: &str = "application/vnd.docker.ai.";
 const OLLAMA_MODEL: &str = "application/vnd.ollama.";
 
 /// The kind of an artifact, which decides how it is pulled.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Artifact {
     #[default]
     Image,

@@ -30,6 +30,18 @@ impl ShortDigest {
         Some(Self { lowest, digits: digits.len() })
     }
 
+    /// As [`Self::parse`], but also after the name of an image, and without `sha256:`.
+    pub(crate) fn parse_loosely(text: &str) -> Option<Self> {
+        let digits = text.rsplit('@').next().unwrap_or_default();
+        Self::parse(digits).or_else(|| Self::parse(&format!("sha256:{digits}")))
+    }
+
+    /// Whether it agrees with the first 16 digits of a digest.
+    pub(crate) fn begins_key(&self, first_digits: u64) -> bool {
+        let own = self.lowest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+        (own ^ first_digits).leading_zeros() as usize >= 4 * self.digits.min(16)
+    }
+
     /// The prefix that the keys of all digests with this beginning share.
     pub(crate) fn key(&self) -> Vec<u8> {
         self.lowest.to_key().into_iter().take(1 + self.digits / 2).collect()
@@ -92,9 +104,22 @@ pub(crate) struct ImageName {
 }
 
 impl ImageName {
+    /// The path, without what container runtimes would take for the name of a registry.
+    pub(crate) fn path_without_host(&self) -> &str {
+        without_host(&self.path)
+    }
+
     /// What the name points at. A digest takes precedence over a tag.
     pub(crate) fn pointer(&self) -> Option<Pointer> {
         self.digest.clone().or(self.tag.clone().map(Pointer::Tag))
+    }
+}
+
+/// A path without its first segment, if container runtimes would take that for a registry.
+pub(crate) fn without_host(path: &str) -> &str {
+    match path.split_once('/') {
+        Some((host, rest)) if !rest.is_empty() && (host.contains(['.', ':']) || host == "localhost") => rest,
+        _ => path,
     }
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::values::json::RawJson;
@@ -11,7 +12,7 @@ use crate::values::json::RawJson;
 const FIELDS: [&str; 4] = ["os", "architecture", "variant", "os.version"];
 
 /// An operating system and an architecture, such as `linux/arm64`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Platform {
     pub(crate) os: String,
     architecture: String,

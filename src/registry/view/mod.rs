@@ -29,6 +29,8 @@ use crate::http::error::HttpError;
 use crate::http::guard::Guard;
 use crate::http::record::ContentNotes;
 use crate::http::request::client;
+use crate::registry::image::ShortDigest;
+use crate::values::text::bare;
 pub(crate) use blocked_blobs::BlockedBlobs;
 pub(crate) use content::{Grant, Handout, Item, Purpose};
 pub(crate) use repository::Repository;
@@ -193,6 +195,39 @@ impl View {
         first_listed(limit, read, is_listed)
     }
 
+    /// The repositories that the client sees in a path.
+    pub(crate) fn repositories_in(&self, path: &str) -> Result<Vec<Repository>, StorageError> {
+        let mut found = Vec::new();
+        for name in self.registry.walk_repositories() {
+            let name = name?;
+            if is_in_path(&name, path) {
+                found.extend(self.repository(name));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The manifests in a path whose digests begin like this, and whether all repositories could be searched. One damaged
+    /// repository does not end the search.
+    pub(crate) fn manifests_beginning(
+        &self,
+        path: &str,
+        digest: &ShortDigest,
+    ) -> Result<(Vec<(Repository, Digest)>, bool), StorageError> {
+        let mut found = Vec::new();
+        let mut is_complete = true;
+        for repository in self.repositories_in(path)? {
+            match repository.manifests_beginning(digest) {
+                Ok(manifests) => found.extend(manifests.into_iter().map(|manifest| (repository.clone(), manifest))),
+                Err(error) => {
+                    tracing::warn!(%repository, %error, "cannot search the manifests of a repository");
+                    is_complete = false;
+                }
+            }
+        }
+        Ok((found, is_complete))
+    }
+
     /// Up to `limit` repositories after `after`, with their sizes.
     pub(crate) fn repository_sizes(
         &self,
@@ -312,24 +347,14 @@ impl View {
         Ok(repositories)
     }
 
-    /// A mark by which [`Self::has_history`] recognizes a revision that this node has just applied.
+    /// See [`history_mark`].
     pub(crate) fn history_mark(&self, revision: u64) -> Result<HistoryMark, StorageError> {
-        let position = PrimaryPosition { revision, changed_ms: self.registry.last_change_ms()? };
-        Ok(HistoryMark { position, era: self.registry.era_at(revision)? })
+        history_mark(&self.registry, revision)
     }
 
-    /// Whether a mark is part of this cluster's history. After its disks have been restored, a cluster reaches the same
-    /// revisions with other changes. The revision of the mark must have been applied.
+    /// See [`has_history`].
     pub(crate) fn has_history(&self, mark: HistoryMark) -> Result<bool, StorageError> {
-        // A restored cluster only begins its new era with its first proposal.
-        if mark.position.changed_ms > self.registry.last_change_ms()? {
-            return Ok(false);
-        }
-        match self.registry.has_history(mark)? {
-            Some(is_part) => Ok(is_part),
-            // Just after an upgrade, there may be no era yet.
-            None => Ok(self.registry.era_at(mark.position.revision)? == mark.era),
-        }
+        has_history(&self.registry, mark)
     }
 
     /// Whether the settings let the pages change anything; `None` if this release cannot read them.
@@ -341,6 +366,37 @@ impl View {
     pub(crate) fn registry_names(&self) -> Result<RegistryNames, StorageError> {
         self.documents.registry_names(&self.registry)
     }
+}
+
+/// A mark by which [`has_history`] recognizes a revision that this node has just applied.
+pub(crate) fn history_mark(registry: &Registry, revision: u64) -> Result<HistoryMark, StorageError> {
+    let position = PrimaryPosition { revision, changed_ms: registry.last_change_ms()? };
+    Ok(HistoryMark { position, era: registry.era_at(revision)? })
+}
+
+/// Whether a mark is part of this cluster's history. After its disks have been restored, a cluster reaches the same
+/// revisions with other changes. The revision of the mark must have been applied.
+pub(crate) fn has_history(registry: &Registry, mark: HistoryMark) -> Result<bool, StorageError> {
+    // A restored cluster only begins its new era with its first proposal.
+    if mark.position.changed_ms > registry.last_change_ms()? {
+        return Ok(false);
+    }
+    match registry.has_history(mark)? {
+        Some(is_part) => Ok(is_part),
+        // Just after an upgrade, there may be no era yet.
+        None => Ok(registry.era_at(mark.position.revision)? == mark.era),
+    }
+}
+
+/// A path as somebody has typed it, in the form that [`is_in_path`] needs.
+pub(crate) fn parse_path(text: &str) -> String {
+    bare(text).trim_end_matches('*').trim_matches('/').to_lowercase()
+}
+
+/// Whether a repository has the name of a path or is below it, as for the paths of a team. The empty path has all of them.
+pub(crate) fn is_in_path(repository: &RepositoryName, path: &str) -> bool {
+    let rest = repository.as_str().strip_prefix(path);
+    path.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// What a document says; `None` if this release cannot read it.
@@ -383,6 +439,17 @@ fn first_listed<Row: Clone>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_has_the_repository_with_its_name_and_those_below_it() {
+        let repository = "shop/cart".parse().unwrap();
+        for path in ["", "shop", "shop/cart"] {
+            assert!(is_in_path(&repository, path), "{path}");
+        }
+        for path in ["sho", "cart", "shop/car", "shop/cart/cache"] {
+            assert!(!is_in_path(&repository, path), "{path}");
+        }
+    }
 
     #[test]
     fn a_list_is_filled_across_long_runs_of_hidden_rows() {

@@ -3,7 +3,6 @@
 use flotilla_raft::RepositoryName;
 use flotilla_storage::{Digest, StorageError};
 
-use super::outline::ImageOutlines;
 use super::{Examiner, Wanted};
 use crate::registry::image::Artifact;
 use crate::registry::view::Repository;
@@ -15,8 +14,6 @@ pub(crate) struct About {
     pub(crate) description: String,
     /// The URL of its source code.
     pub(crate) source: String,
-    /// Whether something could not be read, so that a text may be missing.
-    pub(crate) is_partly_read: bool,
 }
 
 impl Examiner {
@@ -41,14 +38,13 @@ impl Examiner {
 
     /// What an image says about itself.
     pub(crate) fn about(&self, repository: &RepositoryName, image: &Digest) -> About {
-        let ImageOutlines { all: outlines, is_partly_read, .. } = self.outlines(repository, image);
+        let outlines = self.outlines(repository, image);
         let mut descriptions = outlines.iter().map(|outline| &outline.description);
         let mut sources = outlines.iter().filter_map(|outline| outline.build.as_ref()).map(|build| &build.source);
         About {
             artifact: outlines.last().map(|outline| outline.artifact).unwrap_or_default(),
             description: descriptions.find(|text| !text.is_empty()).cloned().unwrap_or_default(),
             source: sources.find(|url| !url.is_empty()).cloned().unwrap_or_default(),
-            is_partly_read,
         }
     }
 }

@@ -8,6 +8,7 @@ use flotilla_storage::Digest;
 
 use super::attached_file::{AttachedFile, ReportList};
 use super::outline::{BuildAttestation, ImageManifests, PlatformManifest};
+use super::own_scans::ScanGap;
 use super::search::{Search, SearchResult, Wanted};
 use super::summary::platform_name;
 use super::{Examiner, Unread};
@@ -28,7 +29,7 @@ pub(super) struct Attachments {
     /// How many attachments were left out because there are newer ones.
     pub(super) older: u64,
     /// The platforms whose scans by Flotilla's scanner are incomplete or outdated, with the reasons.
-    pub(super) scan_gaps: Vec<(Digest, String)>,
+    pub(super) scan_gaps: Vec<ScanGap>,
     /// Why attachments may be missing.
     pub(super) unread: Option<String>,
 }
@@ -128,7 +129,7 @@ impl Examiner {
         if wanted == Wanted::Newest {
             for part in &own.platforms {
                 let Some(scan) = result.note(self.own_scan(repository, part.digest)).flatten() else { continue };
-                scan_gaps.extend(scan.gap.map(|gap| (part.digest, gap)));
+                scan_gaps.extend(scan.gap);
                 if let Some(file) = scan.file {
                     placed.push(PlacedFile {
                         file,

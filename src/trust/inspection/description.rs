@@ -8,6 +8,7 @@ use super::Examiner;
 use super::answers::{ListedFinding, ListedPackage, WantedRows};
 use super::attached_file::{AttachedFile, ReportList};
 use super::attachments::{Attachments, PlacedFile};
+use super::index::Lineage;
 use super::search::Wanted;
 use super::summary::{ImageSummary, platform_name};
 use crate::documents::demand::{APPROVAL, short_type};
@@ -57,6 +58,9 @@ pub(crate) struct Inspection {
     pub(crate) use_unknown: Option<String>,
     /// What its annotations or labels claim about its source.
     pub(crate) labelled_build: Option<Build>,
+    /// Its base, and the images that are built on it. Null for anything but an image.
+    #[serde(default)]
+    pub(crate) lineage: Option<Lineage>,
     /// The verified ones first, and then the newest.
     pub(crate) attachments: Vec<Attachment>,
     /// How many are left out because there are newer ones.
@@ -149,7 +153,7 @@ pub(crate) struct Attachment {
 }
 
 impl Examiner {
-    /// Describes an image, except for the workloads that use it. `tag` is the tag by which the client named the image.
+    /// Describes an image, except for its lineage and the workloads that use it. `tag` is the tag by which the client named the image.
     pub(crate) fn inspect(
         &self,
         repository: &Repository,
@@ -192,7 +196,7 @@ impl Examiner {
         let summary = ImageSummary::of(repository, &digest)?;
         let parts = Vec::from_iter(found.platforms.iter().map(|part| part.digest));
         let mut builds =
-            Vec::from_iter(self.outlines(name, &digest).all.iter().filter_map(|outline| outline.build.clone()));
+            Vec::from_iter(self.outlines(name, &digest).iter().filter_map(|outline| outline.build.clone()));
         // A build that names its commit is preferred.
         builds.sort_by_key(|build| build.commit.is_empty());
         Ok(Inspection {
@@ -211,6 +215,7 @@ impl Examiner {
             counted_days: self.registry().counted_days(now_ms)?,
             used_by: None,
             use_unknown: None,
+            lineage: None,
             labelled_build: builds.into_iter().next(),
             attachments: found.all.iter().map(|placed| Attachment::of(placed, &found, digest)).collect(),
             older_attachments: found.older,
@@ -227,7 +232,7 @@ impl Examiner {
 }
 
 /// The names of the platforms that have no complete scan, or that have a scan which cannot be read.
-pub(super) fn unscanned_platforms(found: &Attachments) -> Vec<String> {
+fn unscanned_platforms(found: &Attachments) -> Vec<String> {
     let mut names = Vec::new();
     for part in &found.platforms {
         let has_scan = found.all.iter().any(|placed| placed.has_current_findings && placed.covers(&part.digest));

@@ -43,6 +43,7 @@ named_enum! {
     pub(crate) enum Topic {
         Signed = "Signed",
         Built = "Built",
+        Base = "Base",
         Scanned = "Scanned",
         Sbom = "SBOM",
         Blocked = "Blocked",
@@ -130,7 +131,7 @@ impl Attachment {
 impl Inspection {
     /// Answers the questions that people ask before they run an image.
     pub(crate) fn facts(&self) -> Vec<Fact> {
-        let mut facts = [self.signed(), self.built(), self.scanned(), self.listed()].concat();
+        let mut facts = [self.signed(), self.built(), self.base(), self.scanned(), self.listed()].concat();
         // Charts and models rarely have provenance, scans or SBOMs, so their absence is not worth a mention.
         facts.retain(|fact| {
             self.kind == "image"
@@ -178,6 +179,14 @@ impl Inspection {
         };
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
         Some(Fact::new(Topic::Runs, workloads.join(", "), format!("runs: {first}{more}"), Assurance::Known))
+    }
+
+    fn base(&self) -> Vec<Fact> {
+        let Some(lineage) = &self.lineage else { return Vec::new() };
+        vec![match &lineage.base {
+            Some(base) => Fact::new(Topic::Base, base.in_words(), "", Assurance::Known),
+            None => Fact::new(Topic::Base, format!("unknown: {}", lineage.why_no_base()), "", Assurance::Missing),
+        }]
     }
 
     /// The attachments with this role that count.

@@ -16,7 +16,7 @@ use crate::http::memory::Share;
 use crate::registry::image::{Descriptor, Manifest};
 use crate::registry::oci::scans::REPORT_TYPE;
 use crate::registry::view::Repository;
-use crate::trust::scans::{self, Question, Report, ReportSummary, Tables};
+use crate::trust::scans::{self, Report, ReportSummary, Tables};
 use crate::trust::signatures::formats::{Format, Layer, SIZE_MAX, payload};
 use crate::trust::signatures::search::Files;
 
@@ -28,9 +28,6 @@ const REPORT_MEMORY: usize = 1 + scans::KEPT_PER_BYTE;
 
 /// The annotation with the size of a compressed report of the scanner. It comes from the signed summary.
 pub(super) const UNCOMPRESSED_BYTES: &str = "uncompressed-bytes";
-
-/// The most rows of one report that answer a question.
-const ANSWERS_MAX: usize = 100;
 
 impl Files for Examiner {
     fn read(&self, digest: &Digest, size: u64, factor: usize) -> Result<(Bytes, Share), String> {
@@ -162,17 +159,6 @@ impl Examiner {
     pub(super) fn tables(&self, repository: &RepositoryName, layer: &Descriptor) -> Result<Arc<Tables>, Unread> {
         let key = key_of(repository, layer);
         self.shared.tables.get(&key, &self.waiter, || Ok(with_size(self.report(repository, key)?.tables)))
-    }
-
-    /// The rows of a layer's tables that answer a question.
-    pub(super) fn rows_for(
-        &self,
-        repository: &RepositoryName,
-        layer: &Descriptor,
-        question: &Question,
-    ) -> Result<Arc<Tables>, Unread> {
-        let answer = || Ok(with_size(self.tables(repository, layer)?.answer(question, ANSWERS_MAX)));
-        self.shared.answers.get(&(key_of(repository, layer), question.clone()), &self.waiter, answer)
     }
 
     /// The predicate of the statement in a blob, which may be in an envelope or a bundle.

@@ -13,9 +13,9 @@ impl Attachments {
             return self.unread.clone();
         }
         if list == ReportList::Findings
-            && let Some((_, gap)) = self.scan_gaps.iter().find(|(part, _)| platforms.contains(part))
+            && let Some(gap) = self.scan_gaps.iter().find(|gap| platforms.contains(&gap.platform))
         {
-            return Some(gap.clone());
+            return Some(gap.reason.clone());
         }
         let is_relevant = |placed: &&PlacedFile| placed.platforms.iter().any(|part| platforms.contains(part));
         self.all.iter().filter(is_relevant).find_map(|placed| placed.gap(list))
@@ -31,7 +31,8 @@ impl PlacedFile {
         }
     }
 
-    fn gap(&self, list: ReportList) -> Option<String> {
+    /// Why this list may lack something that the file has.
+    pub(super) fn gap(&self, list: ReportList) -> Option<String> {
         let reason = if self.is_current(list) && self.file.report.as_ref().is_some_and(|report| report.is_partial) {
             "it has malformed entries, or too many".to_owned()
         } else {

@@ -1,8 +1,9 @@
 //! What is known about an image: who signed it, how it was built, and what scans and SBOMs say (ADR 0024).
 //!
 //! [`search`] finds what is attached to one manifest and verifies it, [`attachments`] does that for a whole image and
-//! decides which reports count, and [`description`] and [`facts`] put the result into words. Everything is read on
-//! request and only remembered in memory. Nothing here asks an upstream, or affects a pull or an admission.
+//! decides which reports count, and [`description`] and [`facts`] put the result into words. That is read on
+//! request and only remembered in memory. The [`index`] has the same for all images.
+//! Nothing here asks an upstream, or affects a pull or an admission.
 //! The only thing that it changes is that the leader deletes [`old_scans`], if they are superseded or a rule says so.
 
 mod about;
@@ -14,17 +15,16 @@ mod facts;
 mod files;
 mod gaps;
 mod helm_files;
+pub(crate) mod index;
 mod memo;
 mod old_scans;
 mod outline;
-mod overview;
 mod own_scans;
 mod release;
 mod scan_jobs;
 mod search;
 mod series;
 mod summary;
-mod synopsis;
 mod tag_changes;
 mod tagged_images;
 mod waiting;
@@ -52,24 +52,21 @@ use crate::registry::maintenance::Maintenance;
 use crate::registry::oci::Oci;
 use crate::registry::view::View;
 use crate::trust::helm::HelmFiles;
-use crate::trust::scans::{Question, ReportSummary, Tables};
+use crate::trust::scans::{ReportSummary, Tables};
 use crate::trust::signatures::VerifiedStatements;
 use crate::trust::signatures::formats::Format;
 pub(crate) use about::About;
-pub(crate) use answers::{ListedFinding, ReportMatch, WantedRows};
+pub(crate) use answers::WantedRows;
 pub(crate) use description::{Attachment, AttachmentRole, Inspection};
 pub(crate) use facts::{Assurance, Fact, Topic};
 use memo::Memo;
 pub(crate) use old_scans::OldScans;
 use outline::Outline;
-use overview::Synopses;
-pub(crate) use overview::{ReadingEffort, SynopsisOf};
 use release::CurrentTags;
 pub(crate) use scan_jobs::{JobList, ScanReason};
 use search::OlderFiles;
 pub(crate) use search::Wanted;
 pub(crate) use summary::{ImageSummary, platform_name};
-pub(crate) use synopsis::{ScanCoverage, SourceCommit, Synopsis};
 use tag_changes::LastChanges;
 pub(crate) use tagged_images::{ImageWithTags, ImagesByTags};
 use waiting::{WAITING_MAX, Waiter};
@@ -95,22 +92,6 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How long after its deadline a request may continue with results that are already in memory.
 const EXTRA_TIME: Duration = Duration::from_secs(2);
-
-/// How long a request may read files.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ReadTimeouts {
-    /// The timeout for all reads of the request.
-    pub(crate) all: Duration,
-    /// The timeout for older reports that have never been read. It is shorter than `all`, so that the older reports of
-    /// one image leave time for the newest reports of other images.
-    pub(crate) older: Duration,
-}
-
-impl From<Duration> for ReadTimeouts {
-    fn from(all: Duration) -> Self {
-        Self { all, older: all / 2 }
-    }
-}
 
 /// Identifies a report in the memos.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -139,12 +120,9 @@ struct InspectorInner {
     hasher: RandomState,
     summaries: Memo<ReportKey, ReportSummary>,
     tables: Memo<ReportKey, Tables>,
-    /// The rows that answer a question. They stay in memory even if the tables of all running images do not fit.
-    answers: Memo<(ReportKey, Question), Tables>,
     outlines: Memo<(RepositoryName, Digest), Outline>,
     /// The files of Helm charts, by the digest of their archive.
     helm_files: Memo<Digest, HelmFiles>,
-    synopses: Synopses,
     /// Tells whether the entries of `releases` and `images_by_tags` are still valid.
     last_changes: Mutex<LastChanges>,
     releases: Memo<RepositoryName, CurrentTags>,
@@ -165,17 +143,15 @@ impl Inspector {
             verified_summaries: VerifiedSummaries::default(),
             summaries: Memo::new(OTHERS_MAX),
             tables: Memo::new(TABLES_MAX),
-            answers: Memo::new(OTHERS_MAX),
             outlines: Memo::new(OTHERS_MAX),
             helm_files: Memo::new(OTHERS_MAX),
-            synopses: Synopses::default(),
             last_changes: Mutex::default(),
             releases: Memo::new(OTHERS_MAX),
             images_by_tags: Memo::new(TAG_LISTS_MAX),
         }))
     }
 
-    /// Runs `work` on a blocking thread, with what a client may see. Files that cannot be read within `timeouts` count
+    /// Runs `work` on a blocking thread, with what a client may see. Files that cannot be read within `timeout` count
     /// as unknown. What was read is remembered, so the next request gets further.
     ///
     /// # Errors
@@ -183,17 +159,17 @@ impl Inspector {
     pub(crate) async fn examine<T: Send + 'static>(
         &self,
         view: &View,
-        timeouts: impl Into<ReadTimeouts>,
+        timeout: Duration,
         work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        self.examine_for(Some(view.clone()), timeouts.into(), work).await
+        self.examine_for(Some(view.clone()), timeout, work).await
     }
 
     /// Implements [`Inspector::examine`]. Without a `view`, `work` sees all repositories.
     async fn examine_for<T: Send + 'static>(
         &self,
         view: Option<View>,
-        timeouts: ReadTimeouts,
+        timeout: Duration,
         work: impl FnOnce(&Examiner) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
         let shared = self.0.clone();
@@ -207,8 +183,8 @@ impl Inspector {
             let scanner = documents.scanner(shared.consensus.registry())?.content;
             let scanning = documents.settings(shared.consensus.registry()).map(|it| it.scanning()).unwrap_or_default();
             let began = Instant::now();
-            let waiter = Waiter::new(turn, shared.waiting.clone(), began + timeouts.all);
-            let older_deadline = began + timeouts.older;
+            let waiter = Waiter::new(turn, shared.waiting.clone(), began + timeout);
+            let older_deadline = began + timeout / 2;
             let examiner =
                 Examiner { shared, view, signers, signers_hash, scanner, scanning, runtime, waiter, older_deadline };
             // The turn ends when the result has been taken, so that results cannot pile up.
@@ -231,7 +207,8 @@ pub(crate) struct Examiner {
     scanning: ScanSettings,
     runtime: Handle,
     waiter: Waiter,
-    /// After this time, no older report is read for the first time.
+    /// After this time, no older report is read for the first time, so that those of one image leave time for the newest reports
+    /// of other images.
     older_deadline: Instant,
 }
 

@@ -68,7 +68,7 @@ impl Inspector {
         if !rules.limits_scans() && !has_scanner {
             return Ok(OldScans::default());
         }
-        self.examine_for(None, SEARCH_TIMEOUT.into(), move |examiner| Ok(examiner.old_scans(&rules)?)).await
+        self.examine_for(None, SEARCH_TIMEOUT, move |examiner| Ok(examiner.old_scans(&rules)?)).await
     }
 
     /// Deletes the scans that the rules in force do not keep, and returns how many were deleted. Stops early if the

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flotilla_raft::RepositoryName;
 use flotilla_storage::Digest;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::files::DOCUMENT_MEMORY;
@@ -30,19 +31,29 @@ pub(super) struct Outline {
     pub(super) build: Option<Build>,
     platform: Option<Platform>,
     entries: Vec<Entry>,
+    /// Its layers by [`digest_key`], as they are stored, and uncompressed if the configuration lists them all.
+    pub(super) layers: Vec<u64>,
+    pub(super) uncompressed_layers: Vec<u64>,
+    /// The number of steps in its history.
+    pub(super) steps: usize,
+    pub(super) named_base: Option<NamedBase>,
     /// Whether its configuration could not be read.
-    lacks_config: bool,
-    /// Whether that is because the repository does not hold it.
-    awaits_config: bool,
+    pub(super) lacks_config: bool,
+    /// Whether that is because the repository does not hold it. That is normal in a cache, until a client pulls it.
+    pub(super) awaits_config: bool,
 }
 
-/// The outlines that describe an image.
-pub(super) struct ImageOutlines {
-    pub(super) all: Vec<Arc<Outline>>,
-    /// Whether a manifest or a configuration could not be read. Another attempt may find more.
-    pub(super) is_partly_read: bool,
-    /// Whether a configuration is not stored here. That is normal in a cache, until a client pulls it.
-    pub(super) awaits_config: bool,
+/// What the annotations `org.opencontainers.image.base.*` say.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NamedBase {
+    /// May be empty.
+    pub(super) name: String,
+    pub(super) digest: Option<Digest>,
+}
+
+/// The first 16 digits of a digest. Nobody can make a second file for given ones.
+pub(super) fn digest_key(digest: &Digest) -> u64 {
+    digest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// An entry of an index.
@@ -137,31 +148,17 @@ impl Examiner {
             return Err(OutlineError::ConfigUnread(Arc::new(outline)));
         };
         let outline = Outline::of(&manifest, &config.unwrap_or(Value::Null));
-        let bytes = 2 * DESCRIPTION_MAX + outline.entries.len() * size_of::<Entry>();
+        let bytes =
+            3 * DESCRIPTION_MAX + size_of_val(outline.entries.as_slice()) + 2 * size_of_val(outline.layers.as_slice());
         Ok((outline, bytes))
     }
 
     /// The outlines of an image and of its first platform. Build tools put their labels on either of the two.
-    pub(super) fn outlines(&self, repository: &RepositoryName, digest: &Digest) -> ImageOutlines {
-        let manifests = self.image_manifests(repository, digest);
-        let mut is_partly_read = manifests.is_err();
-        let mut awaits_config = false;
-        let platforms = manifests.unwrap_or_default().platforms;
-        let mut read = |part: &Digest| match self.visible_outline(repository, digest, part) {
-            Ok(outline) => {
-                is_partly_read |=
-                    outline.as_ref().is_some_and(|outline| outline.lacks_config && !outline.awaits_config);
-                awaits_config |= outline.as_ref().is_some_and(|outline| outline.awaits_config);
-                outline
-            }
-            Err(_) => {
-                is_partly_read = true;
-                None
-            }
-        };
+    pub(super) fn outlines(&self, repository: &RepositoryName, digest: &Digest) -> Vec<Arc<Outline>> {
+        let platforms = self.image_manifests(repository, digest).unwrap_or_default().platforms;
+        let read = |part: &Digest| self.visible_outline(repository, digest, part).ok().flatten();
         let first_platform = platforms.iter().filter(|part| part.digest != *digest).find_map(|part| read(&part.digest));
-        let all = read(digest).into_iter().chain(first_platform).collect();
-        ImageOutlines { all, is_partly_read, awaits_config }
+        read(digest).into_iter().chain(first_platform).collect()
     }
 
     /// The outline of a manifest of an image. It only has the kind of artifact if a block withholds either from the client.
@@ -232,6 +229,17 @@ impl Entry {
     }
 }
 
+impl NamedBase {
+    /// Labels do not count, because an image inherits them from its base.
+    fn of(manifest: &Manifest) -> Option<Self> {
+        let annotation = |name: &str| manifest.annotations.get(&format!("org.opencontainers.image.base.{name}"));
+        let name = String::from_iter(annotation("name").unwrap_or_default().trim().chars().take(DESCRIPTION_MAX));
+        let digest = annotation("digest").and_then(|digest| digest.parse().ok());
+        let is_named = digest.is_some() || !name.is_empty();
+        (is_named && name != "scratch").then_some(Self { name, digest })
+    }
+}
+
 impl Outline {
     fn of(manifest: &Manifest, config: &Value) -> Self {
         let label = |name: &str| {
@@ -242,7 +250,17 @@ impl Outline {
         let description = label("description").or(config["description"].as_str()).unwrap_or_default();
         let source = label("source").or(config["sources"][0].as_str()).unwrap_or_default();
         let entries = manifest.manifests.iter().take(MANIFESTS_MAX).filter_map(Entry::of);
+        let uncompressed = config["rootfs"]["diff_ids"].as_array().into_iter().flatten();
+        let mut uncompressed_layers =
+            Vec::from_iter(uncompressed.filter_map(|id| Some(digest_key(&id.as_str()?.parse().ok()?))));
+        if uncompressed_layers.len() != manifest.layers.len() {
+            uncompressed_layers = Vec::new();
+        }
         Self {
+            layers: manifest.layers.iter().map(|layer| digest_key(&layer.digest)).collect(),
+            uncompressed_layers,
+            steps: config["history"].as_array().map_or(0, Vec::len),
+            named_base: NamedBase::of(manifest),
             artifact: Artifact::of(manifest),
             description: description.trim().chars().take(DESCRIPTION_MAX).collect(),
             build: Build::new(source, label("revision").unwrap_or_default(), ""),

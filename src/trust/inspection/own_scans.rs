@@ -1,10 +1,8 @@
 //! Shows the results of Flotilla's scanner to whoever may pull the image, although they are in another repository.
 
-use std::hash::BuildHasher as _;
-
 use bytes::Bytes;
 use flotilla_raft::{Annotations, RepositoryName};
-use flotilla_storage::{Digest, StorageError};
+use flotilla_storage::Digest;
 
 use super::attached_file::{AttachedFile, Label};
 use super::files::UNCOMPRESSED_BYTES;
@@ -22,8 +20,16 @@ use crate::trust::scanning::summary::CompressedReport;
 pub(super) struct OwnScan {
     /// Its report, as if it were attached to the image.
     pub(super) file: Option<AttachedFile>,
-    /// Why there may be more findings.
-    pub(super) gap: Option<String>,
+    pub(super) gap: Option<ScanGap>,
+}
+
+/// Why a platform may have more findings than the scanner lists.
+#[derive(Debug)]
+pub(super) struct ScanGap {
+    pub(super) platform: Digest,
+    pub(super) reason: String,
+    /// Whether the scan is complete, and only its database is too old.
+    pub(super) is_only_outdated: bool,
 }
 
 impl Examiner {
@@ -56,7 +62,9 @@ impl Examiner {
     ) -> Result<Option<OwnScan>, Unread> {
         let history = self.visible_history(repository, &subject)?;
         let Some(result) = history.result() else { return Ok(None) };
-        let gap = result.gap(&self.scanning, self.shared.consensus.now_ms());
+        let is_only_outdated = result.gap(&self.scanning, result.best.scan.database_ms).is_none();
+        let reason = result.gap(&self.scanning, self.shared.consensus.now_ms());
+        let gap = reason.map(|reason| ScanGap { platform: subject, reason, is_only_outdated });
         let Some((stored, report)) = best_report(&history) else { return Ok(Some(OwnScan { file: None, gap })) };
         let layer = Descriptor {
             media_type: REPORT_TYPE.to_owned(),
@@ -98,18 +106,6 @@ impl Examiner {
         let text =
             self.with_uncompressed(&stored.repository, &report.digest, report.uncompressed_bytes, <[u8]>::to_vec);
         self.shared.oci.lists.share().hold(text.map_err(unavailable)?)
-    }
-
-    /// A value that changes if one of these manifests is scanned, or if its scan becomes outdated.
-    pub(super) fn scans_stamp(&self, manifests: &[Digest]) -> Result<u64, StorageError> {
-        let now_ms = self.shared.consensus.now_ms();
-        let mut scans = Vec::new();
-        for manifest in manifests {
-            for scan in self.scan_reader().list(manifest)? {
-                scans.push((scan.manifest, self.scanning.is_outdated(scan.label.scan.database_ms, now_ms)));
-            }
-        }
-        Ok(self.shared.hasher.hash_one(scans))
     }
 }
 

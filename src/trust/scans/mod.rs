@@ -25,7 +25,7 @@ use crate::trust::signatures::formats::decoded;
 pub(crate) use budget::{Cost, KEPT_PER_BYTE};
 pub(crate) use content::{Build, Report, ReportSummary, SeverityCounts};
 use json::Json;
-pub(crate) use tables::{Question, Severity, Tables, Vulnerability};
+pub(crate) use tables::{Severity, Tables, Vulnerability};
 
 /// How many envelopes, statements and predicates a report may be wrapped in.
 const WRAPPERS_MAX: usize = 6;

@@ -5,7 +5,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::budget;
-use crate::values::name;
 
 /// The most characters of a cell.
 const CELL_MAX: usize = 300;
@@ -30,7 +29,7 @@ impl Severity {
     pub(crate) const ALL: [Self; 5] = [Self::Critical, Self::High, Self::Medium, Self::Low, Self::Unrated];
 
     /// Reads the word of any scanner.
-    pub(super) fn of(word: &str) -> Self {
+    pub(crate) fn of(word: &str) -> Self {
         match word.trim().to_ascii_lowercase().as_str() {
             "critical" => Self::Critical,
             "high" | "important" => Self::High,
@@ -92,71 +91,6 @@ pub(super) fn qualifier<'a>(url: &'a str, name: &str) -> &'a str {
     qualifiers.find_map(|one| one.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
 }
 
-/// What somebody looks for in reports. Case does not matter.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Question {
-    /// A vulnerability by any of its ids.
-    Vulnerability(String),
-    /// The packages that have this in their name or in that of their source. Their version must begin with the second text.
-    Package(String, String),
-    /// The findings of this severity or worse.
-    Severity(Severity),
-}
-
-impl Question {
-    /// # Errors
-    /// The text cannot be the id of a vulnerability. It would match nothing, and so make every image look clean.
-    pub(crate) fn vulnerability(text: &str) -> Result<Self, String> {
-        name::vulnerability(text).map(Self::Vulnerability)
-    }
-
-    /// Reads the name of a severity.
-    pub(crate) fn severity(text: &str) -> Result<Self, String> {
-        match Severity::of(text) {
-            Severity::Unrated => Err("expected critical, high, medium or low".to_owned()),
-            severity => Ok(Self::Severity(severity)),
-        }
-    }
-
-    /// Reads `NAME` or `NAME@VERSION`.
-    pub(crate) fn package(text: &str) -> Result<Self, String> {
-        let text = crate::values::text::bare(text).to_lowercase();
-        if text.is_empty()
-            || text.len() > CELL_MAX
-            || text.starts_with("pkg:")
-            || text.contains(['*', '=', ',', '<', '>'])
-        {
-            return Err("expected a part of a package's name, such as openssl, or NAME@VERSION".to_owned());
-        }
-        // The names of npm's packages can begin with this sign.
-        let (name, version) = text.rsplit_once('@').filter(|(name, _)| !name.is_empty()).unwrap_or((&text, ""));
-        Ok(Self::Package(name.to_owned(), version.trim_start_matches('v').to_owned()))
-    }
-
-    fn names(&self, name: &str, version: &str) -> bool {
-        let Self::Package(wanted, beginning) = self else { return false };
-        // Distributions write an epoch before the version, and Go a letter.
-        let plain = version.split_once(':').map_or(version, |(_, rest)| rest).trim_start_matches(['v', 'g', 'o']);
-        contains(name, wanted) && [version, plain].iter().any(|it| it.to_lowercase().starts_with(beginning.as_str()))
-    }
-}
-
-impl fmt::Display for Question {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Vulnerability(id) => out.write_str(id),
-            Self::Severity(Severity::Critical) => out.write_str("critical findings"),
-            Self::Severity(severity) => write!(out, "{severity} or worse findings"),
-            Self::Package(name, version) if version.is_empty() => out.write_str(name),
-            Self::Package(name, version) => write!(out, "{name}@{version}"),
-        }
-    }
-}
-
-fn contains(text: &str, lower_case: &str) -> bool {
-    text.to_lowercase().contains(lower_case)
-}
-
 /// The findings and packages of a report, each sorted and without duplicates.
 #[derive(Debug, Default)]
 pub(crate) struct Tables {
@@ -181,36 +115,6 @@ impl Tables {
     /// The memory that they use, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.findings.text.capacity() + self.packages.text.capacity()
-    }
-
-    /// The first `limit` rows that answer a question. A package that only a finding names is among the packages.
-    pub(crate) fn answer(&self, question: &Question, limit: usize) -> Self {
-        let mut answer = Self::default();
-        if let Question::Vulnerability(wanted) = question {
-            let is_wanted = |one: &Vulnerability<'_>| {
-                one.aliases.split(", ").chain([one.id]).any(|id| id.eq_ignore_ascii_case(wanted))
-            };
-            self.findings().filter(is_wanted).take(limit).for_each(|one| _ = answer.add_finding(one));
-            return answer;
-        }
-        if let Question::Severity(mildest) = question {
-            for finding in self.findings().filter(|one| one.severity <= *mildest).take(limit) {
-                answer.add_finding(finding);
-            }
-            return answer;
-        }
-        let mut found = Vec::new();
-        let affected = self.findings().map(|one| Package::new(one.package, one.version, ""));
-        for one in self.packages().chain(affected) {
-            if found.len() < limit
-                && [one.name, one.source].iter().any(|name| question.names(name, one.version))
-                && !found.contains(&(one.name, one.version))
-            {
-                found.push((one.name, one.version));
-                answer.add_package(one);
-            }
-        }
-        answer
     }
 
     /// Returns false if there is no room.

@@ -43,9 +43,7 @@ fn a_finding_of_grype_is_found_by_each_of_its_ids() {
         (report.summary.platform, report.summary.made_ms),
         ("linux/arm64".parse().ok(), Some(1_798_275_600_500))
     );
-    for (id, count) in [("cve-2018-18074", 1), ("GHSA-X84V-xcm2-53pg", 1), ("CVE-2018-1807", 0)] {
-        assert_eq!(report.tables.answer(&Question::vulnerability(id).unwrap(), 9).findings().count(), count, "{id}");
-    }
+    assert!(report.tables.findings().any(|finding| finding.aliases.contains("CVE-2018-18074")));
 }
 
 #[test]
@@ -157,26 +155,14 @@ fn grypes_sarif_and_spdx_3_are_read() {
 }
 
 #[test]
-fn a_package_is_found_by_a_part_of_its_name_or_of_its_source() {
+fn a_package_in_tag_value_format_has_its_source() {
     let tags = "SPDXVersion: SPDX-2.3\nPackageName: libssl3\nPackageVersion: 1:3.5.1-r0\n\
                 PackageComment: <text>one\nPackageName: quoted\n</text>\n\
                 ExternalRef: PACKAGE-MANAGER purl pkg:apk/alpine/libssl3@3.5.1?upstream=openssl\n\
                 PackageName: @babel/core\nPackageVersion: 7.0.0\n";
     let report = read(tags.as_bytes());
-    let found = |text: &str| report.tables.answer(&Question::package(text).unwrap(), 9).packages().count();
-    assert_eq!(
-        ["OpenSSL", "ssl@3.5", "@babel/core", "@babel/core@7", "ssl@3.4", "quoted"].map(found),
-        [1, 1, 1, 1, 0, 0]
-    );
-}
-
-#[test]
-fn a_question_that_can_match_nothing_is_refused() {
-    for id in ["", "2026-1234", "CVE-2026", "CVE-26-1234", "CVE 2026-1234", "CVE-2026-1234,CVE-2026-1235", "log4j"] {
-        assert!(Question::vulnerability(id).is_err(), "{id}");
-    }
-    assert_eq!(Question::vulnerability(" cve\u{2011}2026\u{2011}1234\n"), Question::vulnerability("CVE-2026-1234"));
-    assert!(["", "log4j*", "pkg:npm/a", "a==1"].iter().all(|name| Question::package(name).is_err()));
+    let packages = Vec::from_iter(report.tables.packages().map(|package| (package.name, package.source)));
+    assert_eq!(packages, [("@babel/core", ""), ("libssl3", "openssl")]);
 }
 
 #[test]

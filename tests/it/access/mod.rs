@@ -69,6 +69,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/api/v1/blocks/tags", "audit"),
     ("GET", "/api/v1/running", "audit"),
     ("GET", "/api/v1/running/search", "audit"),
+    ("GET", "/api/v1/search", "pull"),
     ("GET", "/api/v1/inspection", "pull"),
     ("GET", "/api/v1/resolve", "pull"),
     ("GET", "/api/v1/tags/{repository}", "pull"),

@@ -114,20 +114,18 @@ fn reports_are_read_however_they_are_attached_and_searched_for_what_runs() -> Re
         let created = kubernetes.kubectl_with(&["create", "-f", "-"], &list).await?;
         ensure!(created.done, "{}", created.err);
         chaos_tests::wait::until_ok(crate::fixture::SOON, "the node sees the pods", async || {
-            let wanted =
-                ["5 of 11 images have CVE-2026-1234", "6 of 11 images have no complete scan", "3.5.2", "by ci"];
+            let wanted = ["5 of 11 images have CVE-2026-1234", "6 of 11 images could not be judged", "3.5.2", "by ci"];
             says(cluster, "running --cve cve-2026-1234", &wanted).await
         })
         .await?;
-        says(cluster, "running --cve CVE-2026-9999", &["No report names", "For 2 of the unaffected"]).await?;
+        says(cluster, "running --cve CVE-2026-9999", &["No image is known to have", "For 2 of the unaffected"]).await?;
         says(cluster, "running --cve CVE-2026-9999", &["For 1 of the unaffected, the scan does not say"]).await?;
         says(cluster, "running --package busybox@1.37", &["5 of 11 images have busybox@1.37", "other.example/app:v1"])
             .await?;
         let scanned = push_for(&client, "app", "trivy", "amd64").await?.digest;
         let subject = Subject { client: &client, repository: "app", digest: &scanned };
         subject.attach("application/vnd.example.grype+json", "{\"matches".to_owned(), json!({})).await?;
-        says(cluster, "running --cve CVE-2026-9999", &["7 of 11 images have no complete scan", "is unreadable"])
-            .await?;
+        says(cluster, "running --cve CVE-2026-9999", &["7 of 11 images could not be judged", "is unreadable"]).await?;
         says(cluster, "inspect app:att", &["Runs         1 pod in default"]).await?;
         contains(&client.get("/ui/repositories/app").await?.text(), &["Runs: 1 pod in default", "!sha256-"])?;
         contains(&client.get("/ui/running?search=openssl").await?.text(), &["libssl3 3.5.1"])?;

@@ -3,13 +3,14 @@
 use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::Options;
-use chaos_tests::image::{Image, OCI_CONFIG, OCI_MANIFEST};
+use chaos_tests::image::{Image, OCI_CONFIG, OCI_MANIFEST, sha256};
 use chaos_tests::reports::{Finding, SCAN, Subject, scan};
 use chaos_tests::signing::Key;
+use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use super::page;
-use crate::fixture::{add, on_cluster_with, push_small};
+use crate::fixture::{SOON, add, on_cluster_with, push_small};
 
 const OPENSSL: Finding<'_> = ["CVE-2026-1234", "CRITICAL", "libssl3", "3.5.1", "3.5.2"];
 
@@ -17,7 +18,13 @@ const COMMIT: &str = "2cab84f0d1e2a3b4c5d6e7f8091a2b3c4d5e6f70";
 
 /// A page must have all of `wanted`. A text that begins with `!` must be absent.
 async fn shows(client: &Client, path: &str, wanted: &[&str]) -> Result<()> {
-    let text = page(client, path, 200).await?;
+    // On a busy machine, a page may not wait long enough for the index.
+    let text = until_ok(SOON, "the images are indexed", async || {
+        let text = page(client, path, 200).await?;
+        ensure!(!text.contains("not indexed"), "{text}");
+        Ok(text)
+    });
+    let text = text.await?;
     for part in wanted {
         let is_right = part.strip_prefix('!').map_or(text.contains(part), |absent| !text.contains(absent));
         ensure!(is_right, "{part} at {path}: {text}");
@@ -69,33 +76,43 @@ fn what_is_found_follows_new_scans_signers_and_deleted_tags() -> Result<()> {
         let short = image.digest.get(7..19).context("digits")?;
         shows(&client, "/ui/search?q=cards+payments", &[release, "Charges &lt;b&gt;cards"]).await?;
         shows(&client, &format!("/ui/search?q={short}"), &[&format!("?image={}", image.digest)]).await?;
-        shows(&client, &format!("/ui/search?q={COMMIT}"), &[release, "Its label", "?image=sha-2cab84f"]).await?;
+        shows(&client, &format!("/ui/search?q={COMMIT}"), &[release, "Its label", "Also sha-2cab84f"]).await?;
 
         let by_id = "/ui/search?q=cve-2026-1234";
-        shows(&client, by_id, &["1 image has no scan.", "!Nothing found", "!libssl3"]).await?;
+        shows(&client, by_id, &["1 without a scan", "!Nothing found", "!libssl3"]).await?;
         shows(&client, "/ui/vulnerabilities", &["No scan is known", "!No findings"]).await?;
         let key = Key::new()?;
         let subject = Subject { client: &client, repository: "payments/api", digest: &image.digest };
         subject.attest(&key, SCAN, &scan(&[OPENSSL], "", 1)).await?;
-        shows(&client, by_id, &[release, "libssl3 3.5.1", "Unverified", "!has no scan"]).await?;
+        shows(&client, by_id, &[release, "libssl3 3.5.1", "Unverified", "!without a scan"]).await?;
         client.apply(&key.signer("scanner")).await?;
         shows(&client, by_id, &["libssl3 3.5.1", "!Unverified", "!may be affected"]).await?;
 
         shows(&client, "/ui/vulnerabilities?path=payments&severity=high&search=SSL", &[release, "1 critical"]).await?;
         shows(&client, "/ui/vulnerabilities?path=pay", &["No images in this path"]).await?;
         shows(&client, "/ui/vulnerabilities?search=zlib", &["No known finding matches"]).await?;
+        // Neither the beginning of an id nor the name of the repository selects a finding.
+        for text in ["CVE-2026-12345", "CVE-2026-0123", "payments", "ssl@3.4"] {
+            shows(&client, &format!("/ui/vulnerabilities?search={text}"), &["No known finding matches"]).await?;
+        }
+        for text in ["cve%E2%80%912026%E2%80%911234", "libssl3@3.5", "ssl+3.5"] {
+            for page in ["/ui/vulnerabilities?search", "/ui/search?q"] {
+                shows(&client, &format!("{page}={text}"), &[release]).await?;
+            }
+        }
+        shows(&client, "/ui/search?q=CVE-2026", &["expected one id", "!Nothing found"]).await?;
         shows(&client, "/ui/vulnerabilities?tab=vulnerabilities", &["/ui/search?q=CVE-2026-1234", "3.5.2"]).await?;
         shows(&client, "/ui/vulnerabilities?tab=running", &["No Kubernetes cluster is connected"]).await?;
 
         // Neither of these changes the size of the repository.
         client.delete("/v2/payments/api/manifests/sha-2cab84f").await?.expect(&[202])?;
         client.push("payments/api", "v2.0.0", &image, Way::Put).await?;
-        shows(&client, "/ui/search?q=2cab84f", &["?image=v2.0.0", "!?image=sha-2cab84f"]).await
+        shows(&client, "/ui/search?q=2cab84f", &["?image=v2.0.0", "!sha-2cab84f"]).await
     })
 }
 
 #[test]
-fn the_release_and_the_image_pushed_last_are_covered() -> Result<()> {
+fn every_tagged_image_is_covered() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();
         let key = Key::new()?;
@@ -111,10 +128,30 @@ fn the_release_and_the_image_pushed_last_are_covered() -> Result<()> {
             shows(
                 &client,
                 path,
-                &["?image=3.2.0-alpine", "?image=main", "?image=latest", "!?image=1.0.0", "!buildcache"],
+                &["?image=3.2.0-alpine", "?image=main", "?image=latest", "?image=1.0.0", "!buildcache"],
             )
             .await?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn every_result_can_be_reached_and_the_highest_version_comes_first() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let (first, _) = push_small(cluster, "app", "1.0.0").await?;
+        for minor in 1..60 {
+            let tag = format!("1.{minor}.0");
+            client.put_manifest("app", &tag, OCI_MANIFEST, first.variant(&tag).manifest).await?.expect(&[201])?;
+        }
+        let layer = sha256(&first.blobs[1]);
+        for (search, group) in [("1.", "tags"), (&layer[7..19], "layer"), ("CVE-2026-1234", "reports&unknown")] {
+            let path = format!("/ui/search?q={search}&only={group}");
+            shows(&client, &path, &["1 to 50 of 60", "?image=1.59.0", "!?image=1.9.0", "skip=50"]).await?;
+            shows(&client, &format!("{path}&skip=50"), &["51 to 60 of 60", "?image=1.9.0", "?image=1.0.0"]).await?;
+        }
+        shows(&client, "/ui/search?q=zlib", &["Nothing is known about zlib", "60 without an SBOM", "!Nothing found"])
+            .await
     })
 }

@@ -1,0 +1,66 @@
+//! Joins the index of images with what runs.
+
+use flotilla_storage::Digest;
+
+use super::Node;
+use crate::admission::workloads::Patience;
+use crate::http::error::HttpError;
+use crate::registry::image::{ImageName, Pointer};
+use crate::registry::view::{Repository, View};
+use crate::trust::inspection::index::{AnswerPage, Exposure, Lineage, Question, SearchScope, Searcher};
+
+/// How many of the images that are built on a base are listed with it.
+const DERIVED_MAX: usize = 10;
+
+impl Node {
+    /// Runs `work` with the images in a path that have a tag or run, as far as the client may see them.
+    pub(crate) async fn search<T: Send + 'static>(
+        &self,
+        view: &View,
+        path: &str,
+        patience: Patience,
+        work: impl FnOnce(&Searcher<'_>) -> Result<T, HttpError> + Send + 'static,
+    ) -> Result<T, HttpError> {
+        let in_use = self.workloads.images_in_use(view, patience).await.unwrap_or_default();
+        let scope = SearchScope { path: path.to_owned(), in_use, is_only_running: false };
+        self.index.search(view, scope, patience.for_index(), work).await
+    }
+
+    /// Asks all images that run, or `only` those in one cluster.
+    ///
+    /// # Errors
+    /// 403 without the permission `audit`, 404 if no cluster is known, 503 if one cannot be asked.
+    pub(crate) async fn search_running(
+        &self,
+        view: &View,
+        question: Question,
+        only: Option<&str>,
+        page: AnswerPage,
+    ) -> Result<Exposure, HttpError> {
+        view.everything()?;
+        let in_use = self.workloads.all_images_in_use(only).await?;
+        let scope = SearchScope { path: String::new(), in_use, is_only_running: true };
+        let wait = Patience::Command.for_index();
+        self.index.search(view, scope, wait, move |searcher| Ok(searcher.ask(&question, page)?)).await
+    }
+
+    /// The base of an image, and the first images that are built on it; `None` if it is something else, such as a chart.
+    pub(crate) async fn lineage(
+        &self,
+        view: &View,
+        repository: &Repository,
+        digest: Digest,
+    ) -> Result<Option<Lineage>, HttpError> {
+        let Some((mut lineage, may_be_base)) = self.index.lineage(view, repository, digest).await? else {
+            return Ok(None);
+        };
+        if may_be_base {
+            let name = ImageName { path: repository.to_string(), tag: None, digest: Some(Pointer::Digest(digest)) };
+            let page = AnswerPage::Affected { skipped: 0, limit: DERIVED_MAX };
+            let found =
+                self.search(view, "", Patience::Page, move |searcher| Ok(searcher.ask(&Question::Base(name), page)?));
+            lineage.derived = Some(found.await?).filter(|found| found.affected_count() > 0);
+        }
+        Ok(Some(lineage))
+    }
+}

@@ -1,0 +1,154 @@
+//! Shows which images have something. The search, the list of what runs and the page of a base share this.
+
+use actix_web::HttpRequest;
+use maud::{Markup, html};
+
+use super::addresses::{self, ROWS, in_query, of_image};
+use super::ui::{self, Icon, Tone, capitalized, counted, limited, unverified};
+use crate::http::request::query;
+use crate::trust::inspection::index::{AnswerPage, BaseImage, ExposedImage, Exposure, Question, ReportMatch};
+
+/// How many tags, workloads and matches of an image are named. Its page has the others.
+const NAMED_MAX: usize = 3;
+
+/// The page of an answer that a request asks for.
+pub(super) fn page(request: &HttpRequest) -> AnswerPage {
+    let skipped = addresses::skipped(request);
+    match query(request, "unknown") {
+        Some(_) => AnswerPage::Unknown { skipped, limit: ROWS },
+        None => AnswerPage::Affected { skipped, limit: ROWS },
+    }
+}
+
+/// The summary of an answer, and the images on a `page` of it. `address` is that of the first page, and has a query.
+pub(super) fn answer(question: &Question, found: &Exposure, page: AnswerPage, address: &str, now_ms: u64) -> Markup {
+    let tone = match question {
+        _ if found.affected_count() == 0 && !found.is_complete() => Tone::Warning,
+        Question::Vulnerability(_) if found.affected_count() > 0 => Tone::Bad,
+        _ => Tone::Neutral,
+    };
+    let of_unknown = format!("{address}&unknown");
+    let (images, total, skipped, own_address) = match page {
+        AnswerPage::Unknown { skipped, .. } => (&found.unknown, found.unknown_count(), skipped, of_unknown.as_str()),
+        AnswerPage::Affected { skipped, .. } => (&found.affected, found.affected_count(), skipped, address),
+        AnswerPage::Everything => (&found.affected, found.affected_count(), 0, address),
+    };
+    let summary = html! { p {
+        bdi { (found.summary(question).join(" ")) } " "
+        @if own_address != address {
+            a href=(address) { "List the affected images" }
+        } @else if found.unknown_count() > 0 {
+            a href=(of_unknown) { "List the images that could not be judged" }
+        }
+    } };
+    html! {
+        (ui::notice(tone, &summary))
+        @if !images.is_empty() { (table(images, now_ms)) }
+        @if total > ROWS as u64 { (pager(own_address, skipped, total, &counted(total, "image", "images"))) }
+    }
+}
+
+/// Says which of `total` rows a page has, and links to its neighbours. `address` is that of the first page, and has a query.
+/// `all` is the total with its noun.
+pub(super) fn pager(address: &str, skipped: usize, total: u64, all: &str) -> Markup {
+    let first = skipped as u64 + 1;
+    let last = total.min((skipped + ROWS) as u64);
+    let is_part = total > ROWS as u64 && first <= total;
+    let summary =
+        if is_part { format!("{} to {} of {all}", ui::number(first), ui::number(last)) } else { all.to_owned() };
+    let (previous, next) = addresses::neighbours(&format!("{address}&skip="), skipped, last < total);
+    ui::pager(summary, previous, next)
+}
+
+/// The images with what was found in each.
+pub(super) fn table(images: &[ExposedImage], now_ms: u64) -> Markup {
+    let head = html! { th { "Image" } th { "Found" } };
+    let rows = html! { @for image in images { tr {
+        td.name { (title(image, &parameters(image))) }
+        td.wrap.explained { (evidence(image, now_ms)) }
+    } } };
+    ui::flowing_table("Images", &head, &rows)
+}
+
+/// The parameters that open the tab of an image on which its first match is.
+fn parameters(image: &ExposedImage) -> String {
+    match image.matches.first() {
+        Some(found) if found.id.is_empty() => format!("&packages={}", in_query(&found.package)),
+        Some(found) => format!("&findings={}", in_query(&found.id)),
+        None => String::new(),
+    }
+}
+
+/// The name of an image, its tags and where it runs. The link leads to its page, with `parameters` added to the address.
+pub(super) fn title(image: &ExposedImage, parameters: &str) -> Markup {
+    let reference = image.tags.first().cloned().or(image.digest.map(|digest| digest.to_string()));
+    let name = html! { bdi { (limited(&image.image)) } };
+    let others = Vec::from_iter(image.tags.iter().filter(|tag| !image.image.ends_with(&format!(":{tag}"))));
+    let more = others.len().saturating_sub(NAMED_MAX) as u64 + image.other_tags;
+    let content = html! {
+        div.row {
+            @match image.repository.as_ref().zip(reference) {
+                Some((repository, reference)) => a href={ (of_image(repository, reference)) (parameters) } { (name) },
+                None => strong { (name) },
+            }
+            @if !image.used_by.is_empty() { (ui::badge(Tone::Neutral, Some(Icon::Server), "Runs")) }
+        }
+        @if let Some(digest) = image.digest.filter(|_| image.tags.is_empty()) { small { (ui::short(&digest.to_string())) } }
+        @if !others.is_empty() { small {
+            "Also " (Vec::from_iter(others.iter().take(NAMED_MAX).map(|tag| tag.as_str())).join(", "))
+            @if more > 0 { " and " (counted(more, "other tag", "other tags")) }
+        } }
+        @for user in &image.used_by { small { bdi { (capitalized(limited(user))) } } }
+    };
+    ui::named(Icon::Image, &content)
+}
+
+fn evidence(image: &ExposedImage, now_ms: u64) -> Markup {
+    let has_evidence = !image.matches.is_empty() || image.commit.is_some() || image.base.is_some();
+    let more = image.matches.len().saturating_sub(NAMED_MAX);
+    html! {
+        @for found in image.matches.iter().take(NAMED_MAX) { (report_match(found, now_ms)) }
+        @if more > 0 { small { "The page of the image has more." } }
+        @if let Some(commit) = &image.commit {
+            div { code { bdi { (limited(&commit.text)) } } }
+            small { "Its " (commit.source) ", " @if commit.is_verified { "verified" } @else { "unverified" } }
+        }
+        @if let Some(found) = &image.base { (base(found)) }
+        @if let Some(gap) = &image.gap {
+            @if !has_evidence { (ui::badge(Tone::Warning, None, "Unknown")) }
+            small { bdi { (capitalized(limited(gap))) } "." }
+        } @else if !has_evidence {
+            "It has this layer."
+        }
+    }
+}
+
+fn report_match(found: &ReportMatch, now_ms: u64) -> Markup {
+    html! {
+        div {
+            @if let Some(severity) = found.severity { (ui::severity(severity, capitalized(&severity.to_string()))) " " }
+            strong { bdi { (limited(&found.package)) " " (limited(&found.version)) } }
+            @if !found.fixed.is_empty() { ", fixed in " bdi { (limited(&found.fixed)) } }
+            @if found.signers.is_empty() { " " (unverified()) }
+        }
+        small {
+            @if found.is_undated { "Attached " } @else { "Reported " }
+            (ui::ago_at(now_ms, &found.time))
+            @if !found.signers.is_empty() { " by " (found.signers.join(" and ")) }
+        }
+    }
+}
+
+/// The name of a base, and whether its tag has moved on.
+pub(super) fn base(base: &BaseImage) -> Markup {
+    let name = html! { bdi { (limited(&base.short_name())) } };
+    html! {
+        div {
+            @match base.repository.as_ref().zip(base.digest) {
+                Some((repository, digest)) => a href=(of_image(repository, digest)) { (name) },
+                None => { (name) ", according to an annotation" }
+            }
+        }
+        @if let Some(movement) = base.movement() { small { (capitalized(&movement)) "." } }
+    }
+}

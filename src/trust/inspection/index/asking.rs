@@ -1,0 +1,305 @@
+//! Puts a question to each candidate, and collects the answer.
+
+use flotilla_storage::StorageError;
+use roaring::RoaringBitmap;
+
+use super::answer::{AnswerPage, CommitMatch, ExposedImage, Exposure, ReportMatch};
+use super::bases::{BaseMatch, WantedBases};
+use super::candidates::Candidate;
+use super::image::{ImageKey, IndexedReport, Origin};
+use super::question::{CommitQuestion, Question};
+use super::searcher::{Coverage, Gap, GapKind, Searcher, Seen};
+use crate::registry::image::{Artifact, ShortDigest};
+use crate::trust::inspection::attached_file::ReportList;
+use crate::values::timestamp::rfc3339;
+
+/// The most matches and the most tags of one image.
+const MATCHES_MAX: usize = 20;
+const TAGS_MAX: usize = 20;
+
+/// A page ends early once its images have this many matches.
+const PAGE_MATCHES_MAX: usize = 20_000;
+
+/// A question, prepared for comparing many images with it.
+enum Matcher<'a> {
+    Rows(WantedRows),
+    Commit(&'a CommitQuestion),
+    Layer(&'a ShortDigest),
+    Base(WantedBases<'a>),
+}
+
+/// The numbers of the findings and of the packages that answer a question, and the lists that an image needs for an answer.
+struct WantedRows {
+    findings: RoaringBitmap,
+    packages: RoaringBitmap,
+    lists: Vec<ReportList>,
+    /// Whether the question is about more than one vulnerability.
+    has_several_ids: bool,
+}
+
+/// What a question has found in one image.
+#[derive(Default)]
+struct Verdict<'a> {
+    evidence: Option<Evidence<'a>>,
+    coverage: Coverage<'a>,
+}
+
+/// Why an image is affected.
+enum Evidence<'a> {
+    Reports(Vec<&'a IndexedReport>),
+    Commit(CommitMatch),
+    Layer,
+    Base(BaseMatch<'a>),
+}
+
+impl Verdict<'_> {
+    fn unknown(gap: Option<Gap>) -> Self {
+        Self { evidence: None, coverage: Coverage { gap, best: Vec::new() } }
+    }
+}
+
+impl<'a> Searcher<'a> {
+    /// Judges all candidates, and lists those on the `page`.
+    pub(crate) fn ask(&self, question: &'a Question, page: AnswerPage) -> Result<Exposure, StorageError> {
+        let matcher = self.matcher(question)?;
+        let mut answer = Exposure { warnings: self.warnings().to_vec(), ..Exposure::default() };
+        let mut oldest_ms = None::<u64>;
+        let mut matches = 0;
+        for candidate in self.candidates() {
+            let Some(verdict) = self.judge(candidate, &matcher)? else { continue };
+            answer.total += 1;
+            let Coverage { gap, best } = &verdict.coverage;
+            let (list, omitted, range) = if verdict.evidence.is_some() {
+                let range = if let AnswerPage::Affected { skipped, limit } = page { (skipped, limit) } else { (0, 0) };
+                (&mut answer.affected, &mut answer.omitted.affected, range)
+            } else if let Some(gap) = gap {
+                answer.gaps.add(gap.kind);
+                let range = if let AnswerPage::Unknown { skipped, limit } = page { (skipped, limit) } else { (0, 0) };
+                (&mut answer.unknown, &mut answer.omitted.unknown, range)
+            } else {
+                let dated = || best.iter().filter(|report| !report.is_undated);
+                oldest_ms = dated().map(|report| report.knowledge_ms()).chain(oldest_ms).min();
+                answer.unknown_databases += u64::from(dated().any(|report| report.database_ms.is_none()));
+                answer.undated += u64::from(best.iter().any(|report| report.is_undated));
+                if best.iter().all(|report| report.is_verified()) {
+                    continue;
+                }
+                (&mut answer.unverified, &mut answer.omitted.unverified, (0, 0))
+            };
+
+            let (skipped, limit) = range;
+            let is_on_page = *omitted >= skipped as u64 && list.len() < limit && matches < PAGE_MATCHES_MAX;
+            if is_on_page || matches!(page, AnswerPage::Everything) {
+                let image = self.with_verdict(candidate, verdict, &matcher)?;
+                matches += image.matches.len();
+                list.push(image);
+            } else {
+                *omitted += 1;
+            }
+        }
+        answer.oldest_report = oldest_ms.map(rfc3339);
+        Ok(answer)
+    }
+
+    /// The names, tags and users of a candidate.
+    pub(crate) fn describe(&self, candidate: &Candidate) -> Result<ExposedImage, StorageError> {
+        let tags = candidate.tags();
+        let mut repository = None;
+        if let Some(ImageKey { repository: Some(name), digest }) = &candidate.key
+            && (!tags.is_empty()
+                || (self.view.sees(name) && self.examiner.registry().manifest(name, digest)?.is_some()))
+        {
+            repository = Some(name.to_string());
+        }
+        let image = match (&candidate.used, &repository, tags.first()) {
+            (Some(used), ..) => used.name.clone(),
+            (None, Some(repository), Some(tag)) => format!("{repository}:{tag}"),
+            _ => String::new(),
+        };
+        Ok(ExposedImage {
+            image,
+            digest: candidate.digest(),
+            repository,
+            tags: tags.iter().take(TAGS_MAX).map(ToString::to_string).collect(),
+            other_tags: tags.len().saturating_sub(TAGS_MAX) as u64,
+            pods: candidate.used.as_ref().map_or(0, |used| used.pods),
+            used_by: candidate.used.as_ref().map(|used| used.used_by.clone()).unwrap_or_default(),
+            matches: Vec::new(),
+            commit: None,
+            base: None,
+            gap: None,
+        })
+    }
+
+    fn matcher(&self, question: &'a Question) -> Result<Matcher<'a>, StorageError> {
+        let mut lists = Vec::new();
+        match question {
+            Question::Commit(commit) => return Ok(Matcher::Commit(commit)),
+            Question::Layer(digest) => return Ok(Matcher::Layer(digest)),
+            Question::Base(name) => return Ok(Matcher::Base(self.wanted_bases(name)?)),
+            Question::Vulnerability(_) | Question::Severity(_) => lists.push(ReportList::Findings),
+            Question::Package(_) => lists.push(ReportList::Packages),
+            Question::Either(_) => lists.extend([ReportList::Findings, ReportList::Packages]),
+        }
+        Ok(Matcher::Rows(WantedRows {
+            findings: self.contents.rows.findings_where(|row| question.is_vulnerability(row), &RoaringBitmap::new()),
+            packages: self.wanted_packages(question),
+            lists,
+            has_several_ids: matches!(question, Question::Severity(_)),
+        }))
+    }
+
+    /// `None` if the question does not apply, as one about packages to a chart.
+    fn judge(&self, candidate: &'a Candidate, matcher: &Matcher<'a>) -> Result<Option<Verdict<'a>>, StorageError> {
+        let seen = self.see(candidate)?;
+        let verdict = match (matcher, &seen, &candidate.key) {
+            (Matcher::Commit(commit), ..) => self.judge_commit(candidate, &seen, commit)?,
+            (Matcher::Rows(wanted), Ok(seen), _) => {
+                return Ok((!seen.needs_no_reports()).then(|| self.judge_reports(seen, wanted)));
+            }
+            (_, Ok(seen), Some(key)) if self.is_withheld(key, seen.image)? => {
+                Verdict::unknown(Some(Gap::new(GapKind::Incomplete, "it is blocked")))
+            }
+            (Matcher::Layer(digest), Ok(seen), _) => {
+                let mut layers = seen.parts().flat_map(|part| part.layers.iter().chain(&part.uncompressed_layers));
+                let evidence = layers.any(|layer| digest.begins_key(*layer)).then_some(Evidence::Layer);
+                Verdict { evidence, ..Verdict::unknown(layers_gap(seen)) }
+            }
+            (Matcher::Base(bases), Ok(seen), _) => {
+                let evidence = bases.find(seen).map(Evidence::Base);
+                let gap = if evidence.is_some() { None } else { layers_gap(seen).or_else(|| bases.gap(seen)) };
+                Verdict { evidence, ..Verdict::unknown(gap) }
+            }
+            (_, Err(gap), _) => Verdict::unknown(Some(gap.clone())),
+        };
+        let is_image = seen.ok().is_none_or(|seen| seen.image.artifact == Artifact::Image);
+        Ok((is_image || verdict.evidence.is_some()).then_some(verdict))
+    }
+
+    fn judge_reports(&self, seen: &Seen<'a>, wanted: &WantedRows) -> Verdict<'a> {
+        let has_match = |report: &&IndexedReport| {
+            !report.findings.rows.is_disjoint(&wanted.findings) || !report.packages.rows.is_disjoint(&wanted.packages)
+        };
+        let reports = Vec::from_iter(seen.reports.iter().copied().filter(has_match));
+        let mut verdict = Verdict::default();
+        if !reports.is_empty() {
+            verdict.evidence = Some(Evidence::Reports(reports));
+        }
+        for list in &wanted.lists {
+            let Coverage { gap, best } = self.coverage(seen, *list);
+            verdict.coverage.gap = verdict.coverage.gap.or(gap);
+            verdict.coverage.best.extend(best);
+        }
+        verdict
+    }
+
+    fn judge_commit(
+        &self,
+        candidate: &Candidate,
+        seen: &Result<Seen<'a>, Gap>,
+        wanted: &CommitQuestion,
+    ) -> Result<Verdict<'a>, StorageError> {
+        let mut commits = Vec::new();
+        if let (Ok(seen), Some(key)) = (seen, &candidate.key) {
+            for commit in &seen.image.commits {
+                if self.may_read(&commit.origin, key, seen.image)? {
+                    commits.push(commit);
+                }
+            }
+        }
+        let stated =
+            commits.iter().filter(|commit| wanted.matches(&commit.id)).min_by_key(|commit| !commit.is_verified);
+        let stated = stated.map(|commit| CommitMatch {
+            text: commit.id.clone(),
+            source: if matches!(commit.origin, Origin::Label) { "label" } else { "provenance" }.to_owned(),
+            is_verified: commit.is_verified,
+        });
+        let running_tag = candidate.used.as_ref().and_then(|used| used.name.split('@').next()?.rsplit_once(':'));
+        let mut tags = candidate.tags().iter().map(|tag| tag.as_str()).chain(running_tag.map(|(_, tag)| tag));
+        let tagged = tags.find(|tag| wanted.is_in_tag(tag));
+        let tagged =
+            tagged.map(|tag| CommitMatch { text: tag.to_owned(), source: "tag".to_owned(), is_verified: false });
+        if let Some(found) = stated.or(tagged) {
+            return Ok(Verdict { evidence: Some(Evidence::Commit(found)), coverage: Coverage::default() });
+        }
+        Ok(Verdict::unknown(match seen {
+            Err(gap) => Some(gap.clone()),
+            Ok(seen) if seen.is_stale => Some(Gap::not_indexed()),
+            Ok(_) if commits.is_empty() => Some(Gap::new(GapKind::NoReport, "no label or provenance names its commit")),
+            Ok(seen) => seen.image.unread_reports.as_ref().map(|reason| Gap::new(GapKind::Incomplete, reason)),
+        }))
+    }
+
+    fn with_verdict(
+        &self,
+        candidate: &Candidate,
+        verdict: Verdict<'a>,
+        matcher: &Matcher<'a>,
+    ) -> Result<ExposedImage, StorageError> {
+        let mut image = self.describe(candidate)?;
+        image.gap = verdict.coverage.gap.map(|gap| gap.reason);
+        match (verdict.evidence, matcher) {
+            (Some(Evidence::Reports(reports)), Matcher::Rows(wanted)) => image.matches = self.matches(&reports, wanted),
+            (Some(Evidence::Commit(commit)), _) => image.commit = Some(commit),
+            (Some(Evidence::Base(base)), _) => image.base = Some(self.describe_base(&base)?),
+            _ => {}
+        }
+        Ok(image)
+    }
+
+    /// The first matches in some reports: the verified ones, and then the worst.
+    fn matches(&self, reports: &[&IndexedReport], wanted: &WantedRows) -> Vec<ReportMatch> {
+        let rows = &self.contents.rows;
+        let mut found = Vec::new();
+        for report in reports {
+            for number in &report.findings.rows & &wanted.findings {
+                let (vulnerability, package) = rows.finding(number);
+                found.push((*report, Some(vulnerability), package));
+            }
+            found.extend((&report.packages.rows & &wanted.packages).iter().map(|it| (*report, None, rows.package(it))));
+        }
+        found.sort_by_key(|(report, vulnerability, package)| {
+            (!report.is_verified(), vulnerability.map(|it| (it.severity, &it.id)), &package.name)
+        });
+
+        let mut matches = Vec::<ReportMatch>::new();
+        for (report, vulnerability, package) in found {
+            let id = vulnerability.map_or("", |vulnerability| &vulnerability.id);
+            let severity = vulnerability.map(|vulnerability| vulnerability.severity);
+            // A package is listed again if another tool rates it worse. Worse severities sort first.
+            let is_listed = matches.iter().any(|listed| {
+                (listed.id == id || !wanted.has_several_ids)
+                    && (listed.package.as_str(), listed.version.as_str()) == (&package.name, &package.version)
+                    && listed.severity <= severity
+            });
+            if is_listed {
+                continue;
+            }
+            matches.push(ReportMatch {
+                id: id.to_owned(),
+                package: package.name.to_string(),
+                version: package.version.to_string(),
+                severity,
+                fixed: vulnerability.map_or("", |vulnerability| &vulnerability.fixed).to_owned(),
+                time: rfc3339(report.time_ms),
+                is_undated: report.is_undated,
+                signers: report.signers.clone(),
+            });
+            if matches.len() == MATCHES_MAX {
+                break;
+            }
+        }
+        matches
+    }
+}
+
+/// Why an image may have other layers than the known ones.
+fn layers_gap(seen: &Seen<'_>) -> Option<Gap> {
+    if let Some(reason) = &seen.image.unread_manifests {
+        return Some(Gap::new(GapKind::Incomplete, reason));
+    }
+    if seen.is_stale {
+        return Some(Gap::not_indexed());
+    }
+    seen.parts().any(|part| !part.is_stored).then(|| Gap::new(GapKind::NoReport, "its manifest is not stored here"))
+}
