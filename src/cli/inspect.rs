@@ -8,7 +8,7 @@ use super::{image_names, search};
 use crate::client::api;
 use crate::client::api::accepted;
 use crate::registry::image::{ImageName, ShortDigest};
-use crate::terminal::output::{self, complain, counted, table};
+use crate::terminal::output::{complain, counted, table};
 use crate::trust::inspection::{Fact, Inspection};
 use crate::values::timestamp::ago;
 
@@ -103,7 +103,7 @@ fn attachments(found: &Inspection) -> Option<String> {
         let place = if one.repository == found.repository { String::new() } else { format!("{}@", one.repository) };
         let author = one.objection.as_ref().map_or_else(|| one.author(), |reason| format!("does not count: {reason}"));
         let manifest = format!("{place}{}", ShortDigest::text_of(&one.manifest));
-        let made = made(&one.time, one.is_undated);
+        let made = search::made(&one.time, one.is_undated);
         table.add_row([&one.title, &one.about, &made, &ByteSize(one.bytes).to_string(), &manifest, &author]);
     }
     let older =
@@ -114,11 +114,6 @@ fn attachments(found: &Inspection) -> Option<String> {
 /// How old a report is, or when it was attached if it does not say.
 fn age(time: &str, is_undated: bool) -> String {
     if is_undated { format!("attached {}", ago(time)) } else { ago(time) }
-}
-
-/// For a table: when a report was made, or when it was attached if it does not say.
-pub(super) fn made(time: &str, is_undated: bool) -> String {
-    if is_undated { format!("attached {}", output::time(time)) } else { output::time(time) }
 }
 
 fn report(is_verified: bool) -> &'static str {

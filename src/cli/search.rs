@@ -4,12 +4,11 @@ use std::process::ExitCode;
 
 use reqwest::{Method, RequestBuilder};
 
-use super::inspect::made;
 use super::options::Query;
 use crate::client::api::{self, accepted};
 use crate::registry::image::ShortDigest;
 use crate::terminal::input::success_if_complete;
-use crate::terminal::output::table;
+use crate::terminal::output::{self, table};
 use crate::trust::inspection::index::{ExposedImage, Exposure, Question};
 use crate::values::text::first_of;
 
@@ -148,6 +147,11 @@ fn name(one: &ExposedImage) -> String {
         name.push_str(&format!(" ({})", first_of(&others, TAGS_MAX)));
     }
     name
+}
+
+/// For a table: when a report was made, or when it was attached if it does not say.
+pub(super) fn made(time: &str, is_undated: bool) -> String {
+    if is_undated { format!("attached {}", output::time(time)) } else { output::time(time) }
 }
 
 fn users(one: &ExposedImage) -> String {

@@ -93,7 +93,7 @@ pub(super) fn title(image: &ExposedImage, parameters: &str) -> Markup {
             }
             @if !image.used_by.is_empty() { (ui::badge(Tone::Neutral, Some(Icon::Server), "Runs")) }
         }
-        @if let Some(digest) = image.digest.filter(|_| image.tags.is_empty()) { small { (ui::short(&digest.to_string())) } }
+        @if let (Some(digest), []) = (image.digest, &image.tags[..]) { small { (ui::short(&digest.to_string())) } }
         @if !others.is_empty() { small {
             "Also " (Vec::from_iter(others.iter().take(NAMED_MAX).map(|tag| tag.as_str())).join(", "))
             @if more > 0 { " and " (counted(more, "other tag", "other tags")) }

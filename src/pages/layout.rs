@@ -145,7 +145,7 @@ impl<'a> Page<'a> {
                 @if may_pull {
                     form.finder method="get" action="/ui/search" role="search" aria-label="Everything" {
                         (Icon::Search)
-                        input type="search" name="q" value=(self.search) placeholder="Search names, tags, digests, commits, CVEs"
+                        input type="search" name="q" value=(self.search) placeholder="Search names, tags, digests, CVEs, packages"
                             aria-label="Search the registry" aria-keyshortcuts="/" autocapitalize="none";
                         kbd aria-hidden="true" { "/" }
                     }

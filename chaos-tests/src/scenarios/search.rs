@@ -54,7 +54,8 @@ async fn measure(cluster: &Cluster, images: usize) -> Result<()> {
     let client = cluster.client().with_timeout(Duration::from_secs(90));
     let node = cluster.node(0);
     let key = Key::new()?;
-    let documents = "kind: settings\nregistry_names: [reg.example]\n---\nkind: cluster\nname: prod\nreport_every: 2h\n";
+    let documents =
+        "kind: settings\nregistry_names: [reg.example]\n---\nkind: cluster\nname: prod\nreport_every: 15m\n";
     client.apply(&format!("{documents}---\n{}", key.signer("scanner"))).await?;
     for base in 0..BASES {
         let image = image_of(base, None);

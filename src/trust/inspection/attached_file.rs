@@ -7,7 +7,7 @@ use flotilla_storage::Digest;
 
 use crate::documents::demand::APPROVAL;
 use crate::registry::image::{Descriptor, TITLE};
-use crate::trust::scans::ReportSummary;
+use crate::trust::scans::{Build, ReportSummary};
 use crate::trust::signatures::Statement;
 use crate::trust::signatures::formats::SIZE_MAX;
 
@@ -71,6 +71,17 @@ impl AttachedFile {
     /// than its arrival.
     pub(super) fn time_ms(&self) -> u64 {
         self.stated_ms().min(self.arrived_ms)
+    }
+
+    /// The build that the certificate of a signature names, if it names a commit.
+    pub(super) fn certified_build(&self) -> Option<Build> {
+        // The certificate of a scan describes the job that scanned, and not the build.
+        if !self.is_signature() {
+            return None;
+        }
+        let certificate = self.statement.as_ref()?.certificate.as_ref()?;
+        let claim = |name| certificate.claims.get(name).map_or("", String::as_str);
+        Build::new(claim("repository"), claim("commit"), claim("workflow")).filter(|build| !build.commit.is_empty())
     }
 
     /// Whether the file has a report with this list.

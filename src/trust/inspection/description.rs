@@ -243,17 +243,6 @@ fn unscanned_platforms(found: &Attachments) -> Vec<String> {
     names
 }
 
-/// The build that the certificate of a signature names, if it names a commit.
-pub(super) fn certified_build(file: &AttachedFile) -> Option<Build> {
-    // The certificate of a scan describes the job that scanned, and not the build.
-    if !file.is_signature() {
-        return None;
-    }
-    let certificate = file.statement.as_ref()?.certificate.as_ref()?;
-    let claim = |name| certificate.claims.get(name).map_or("", String::as_str);
-    Build::new(claim("repository"), claim("commit"), claim("workflow")).filter(|build| !build.commit.is_empty())
-}
-
 impl Attachment {
     fn of(placed: &PlacedFile, all: &Attachments, image: Digest) -> Self {
         let file = &placed.file;
@@ -287,7 +276,7 @@ impl Attachment {
             database: file.database_ms.map(rfc3339),
             scan_of: file.database_ms.map(|_| file.subject),
             packages: report.packages,
-            build: report.build.or_else(|| certified_build(file)),
+            build: report.build.or_else(|| file.certified_build()),
             is_partial: report.is_partial,
             is_current: placed.has_current_findings || (role == AttachmentRole::Sbom && placed.has_current_packages),
         }

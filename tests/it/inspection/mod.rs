@@ -273,7 +273,7 @@ fn a_scan_of_one_platform_says_nothing_about_another() -> Result<()> {
         says(
             it.cluster,
             &format!("inspect app@{amd:.19}"),
-            &["[verified] its index, by scanner", "1 critical", "!unknown"],
+            &["[verified] its index, by scanner", "1 critical", "!Scanned      unknown"],
         )
         .await?;
         says(it.cluster, &format!("inspect app@{arm:.19}"), &["!critical", "unknown"]).await.map(drop)

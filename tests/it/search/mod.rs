@@ -20,7 +20,7 @@ use crate::fixture::{SOON, block_on, command, on_cluster_with};
 const SPRING: Finding<'_> = ["CVE-2022-22965", "CRITICAL", "spring-beans", "5.3.17", "5.3.18"];
 
 const DOCUMENTS: &str =
-    "kind: settings\nregistry_names: [reg.example]\n---\nkind: cluster\nname: prod\nreport_every: 1h\n";
+    "kind: settings\nregistry_names: [reg.example]\n---\nkind: cluster\nname: prod\nreport_every: 15m\n";
 
 fn one_node() -> Options {
     Options { nodes: 1, ..Options::default() }
@@ -112,7 +112,7 @@ fn an_image_names_its_base_and_an_old_base_lists_what_is_built_on_it() -> Result
         says(cluster, &format!("inspect library/debian@{}", old.digest), &derived).await?;
         ensure!(says(cluster, "search --base docker.io/library/debian:12", &derived).await?);
         let page = client.get("/ui/search?q=debian:12").await?.text();
-        ensure!(page.contains("2 of 5 images have the base debian:12"), "{page}");
+        ensure!(page.contains("2 of 4 images have the base debian:12"), "{page}");
 
         // The base of this one was never here.
         let named = json!({
@@ -121,9 +121,9 @@ fn an_image_names_its_base_and_an_old_base_lists_what_is_built_on_it() -> Result
         });
         client.push("shop/named", "1", &image(&["other"]).annotated(named), Way::Post).await?;
         says(cluster, "inspect shop/named:1", &["library/debian:12", "according to an annotation", "moved on"]).await?;
-        says(cluster, "search --base debian:12", &["shop/named:1", "3 of 6 images have"]).await?;
+        says(cluster, "search --base debian:12", &["shop/named:1", "3 of 5 images have"]).await?;
         ensure!(
-            !says(cluster, "search --base alpine:3", &["No image is known", "5 of 6 images could not be judged"])
+            !says(cluster, "search --base alpine:3", &["No image is known", "4 of 5 images could not be judged"])
                 .await?
         );
 

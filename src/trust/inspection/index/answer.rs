@@ -3,10 +3,10 @@
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
-use super::bases::BaseImage;
 use super::question::Question;
-use super::searcher::GapKind;
+use crate::registry::image::ShortDigest;
 use crate::trust::scans::Severity;
+use crate::values::text::first_of;
 
 /// Which images have what was asked for.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -128,6 +128,41 @@ pub(crate) struct CommitMatch {
     pub(crate) is_verified: bool,
 }
 
+/// Where an image comes from, and what comes from it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct Lineage {
+    /// Null if it is not known.
+    pub(crate) base: Option<BaseImage>,
+    /// The first 10 images that are built on it, as a search for this base gives them; null if none is known.
+    pub(crate) derived: Option<Exposure>,
+    /// Whether some images are not indexed, so that a base or derived images may be missing.
+    pub(crate) is_partial: bool,
+}
+
+/// The image that another one is built on.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct BaseImage {
+    /// Its repository with a tag that it has or had, or else what an annotation calls it.
+    pub(crate) name: String,
+    /// The repository that holds it; null if only an annotation names it.
+    pub(crate) repository: Option<String>,
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    pub(crate) digest: Option<Digest>,
+    /// Its former tags that now name another image.
+    pub(crate) moved_tags: Vec<String>,
+}
+
+/// Why an image could not be judged; see [`GapCounts`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GapKind {
+    NotIndexed,
+    NoReport,
+    Outdated,
+    Incomplete,
+}
+
 /// Which images an answer lists.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum AnswerPage {
@@ -141,6 +176,44 @@ pub(crate) enum AnswerPage {
         skipped: usize,
         limit: usize,
     },
+}
+
+impl BaseImage {
+    /// Its name, with the beginning of its digest.
+    pub(crate) fn short_name(&self) -> String {
+        match &self.digest {
+            Some(digest) if self.name.is_empty() => ShortDigest::text_of(digest),
+            Some(digest) if !self.name.contains('@') => format!("{}@{}", self.name, ShortDigest::text_of(digest)),
+            _ => self.name.clone(),
+        }
+    }
+
+    /// Says which tags have moved on, if any have.
+    pub(crate) fn movement(&self) -> Option<String> {
+        match &self.moved_tags[..] {
+            [] => None,
+            [tag] => Some(format!("the tag {tag} has moved on since")),
+            tags => Some(format!("the tags {} have moved on since", first_of(tags, 3))),
+        }
+    }
+
+    /// Its name, where that comes from, and whether its tag has moved on.
+    pub(crate) fn in_words(&self) -> String {
+        let source = if self.repository.is_some() { "" } else { ", according to an annotation" };
+        let movement = self.movement().map(|movement| format!("; {movement}")).unwrap_or_default();
+        format!("{}{source}{movement}", self.short_name())
+    }
+}
+
+impl Lineage {
+    /// Why no base is known.
+    pub(crate) fn why_no_base(&self) -> &'static str {
+        if self.is_partial {
+            "not all images are indexed"
+        } else {
+            "no annotation names one, and no image that you may pull has its first layers"
+        }
+    }
 }
 
 impl GapCounts {

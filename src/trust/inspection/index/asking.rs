@@ -3,12 +3,12 @@
 use flotilla_storage::StorageError;
 use roaring::RoaringBitmap;
 
-use super::answer::{AnswerPage, CommitMatch, ExposedImage, Exposure, ReportMatch};
+use super::answer::{AnswerPage, CommitMatch, ExposedImage, Exposure, GapKind, ReportMatch};
 use super::bases::{BaseMatch, WantedBases};
 use super::candidates::Candidate;
 use super::image::{ImageKey, IndexedReport, Origin};
 use super::question::{CommitQuestion, Question};
-use super::searcher::{Coverage, Gap, GapKind, Searcher, Seen};
+use super::searcher::{Coverage, Gap, Searcher, Seen};
 use crate::registry::image::{Artifact, ShortDigest};
 use crate::trust::inspection::attached_file::ReportList;
 use crate::values::timestamp::rfc3339;

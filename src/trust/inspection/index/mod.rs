@@ -3,7 +3,7 @@
 //! The index only knows what is *in* an image. Its tags, and who may see it, are read from the state for each search. So an
 //! image that the index lacks is still counted, as one that could not be judged.
 //!
-//! The [`worker`] is the only writer. It follows the [`changes`], reads each [`image`] into the [`contents`], and saves them in a
+//! The [`worker`] is the only writer. It follows the [`changes`], [reads](reading) each [`image`] into the [`contents`], and saves them in a
 //! [`file`]. A [`searcher`] joins them with the [`candidates`] of one client, and gives an [`answer`] to a [`question`].
 
 mod answer;
@@ -16,6 +16,7 @@ mod file;
 mod findings;
 mod image;
 mod question;
+mod reading;
 mod rows;
 mod searcher;
 mod worker;
@@ -36,8 +37,7 @@ use crate::http::error::HttpError;
 use crate::http::record::RequestMetrics;
 use crate::process::config::Config;
 use crate::registry::view::{Repository, View};
-pub(crate) use answer::{AnswerPage, ExposedImage, Exposure, GapCounts, ReportMatch};
-pub(crate) use bases::{BaseImage, Lineage};
+pub(crate) use answer::{AnswerPage, BaseImage, ExposedImage, Exposure, GapCounts, GapKind, Lineage, ReportMatch};
 use candidates::Candidates;
 pub(crate) use candidates::{ImagesInUse, SearchScope, UsedImage};
 use changes::Touched;
@@ -45,7 +45,7 @@ use contents::IndexContents;
 pub(crate) use findings::{FindingFilter, ImageFindings, IndexedFinding};
 use image::ImageKey;
 pub(crate) use question::{CommitQuestion, Question};
-pub(crate) use searcher::{GapKind, Searcher};
+pub(crate) use searcher::Searcher;
 
 /// How long the page of an image waits for the latest changes to be indexed.
 const LINEAGE_WAIT: Duration = Duration::from_secs(1);
@@ -123,7 +123,8 @@ impl ImageIndex {
         wait: Duration,
         work: impl FnOnce(&Searcher<'_>) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        let (index, client_view) = (self.clone(), view.clone());
+        let index = self.clone();
+        let client_view = view.clone();
         let listed = self.0.inspector.examine(view, READ_TIMEOUT, move |examiner| {
             let candidates = Candidates::read(examiner, &client_view, scope)?;
             let lacking = index.lacking(examiner, &candidates)?;
@@ -157,7 +158,8 @@ impl ImageIndex {
         candidates: Candidates,
         work: impl FnOnce(&Searcher<'_>) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        let (index, client_view) = (self.clone(), view.clone());
+        let index = self.clone();
+        let client_view = view.clone();
         let searched = self.0.inspector.examine(view, READ_TIMEOUT, move |examiner| {
             let contents = index.contents().read();
             work(&Searcher::new(examiner, &client_view, &contents, &candidates)?)

@@ -186,10 +186,11 @@ impl PackageQuestion {
     fn parse(text: &str) -> Result<Self, String> {
         let text = bare(text).to_lowercase().replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-");
         // The names of npm's packages can begin with this sign.
+        let text = text.trim_end_matches(['@', ' ']);
         let at_sign = text.rsplit_once('@').filter(|(name, _)| !name.is_empty());
         let is_version = |word: &str| word.trim_start_matches('v').starts_with(|first: char| first.is_ascii_digit());
         let at_space = text.rsplit_once(' ').filter(|(_, last)| is_version(last));
-        let (name, version) = at_sign.or(at_space).unwrap_or((&text, ""));
+        let (name, version) = at_sign.or(at_space).unwrap_or((text, ""));
         let name = name.trim();
         if name.is_empty()
             || text.len() > TEXT_MAX
@@ -198,7 +199,7 @@ impl PackageQuestion {
         {
             return Err("expected a part of a package's name, such as openssl, or NAME@VERSION".to_owned());
         }
-        Ok(Self { name: name.to_owned(), version: version.trim().trim_start_matches('v').to_owned() })
+        Ok(Self { name: name.to_owned(), version: version.trim().to_owned() })
     }
 
     pub(super) fn matches(&self, row: &PackageRow) -> bool {
@@ -208,7 +209,8 @@ impl PackageQuestion {
         let version = row.version.to_lowercase();
         // Distributions write an epoch before the version, and Go a letter.
         let plain = version.split_once(':').map_or(&*version, |(_, rest)| rest).trim_start_matches(['v', 'g', 'o']);
-        version.starts_with(&self.version) || plain.starts_with(&self.version)
+        let wanted = self.version.trim_start_matches('v');
+        version.starts_with(wanted) || plain.starts_with(wanted)
     }
 }
 

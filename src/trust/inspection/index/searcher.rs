@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use flotilla_raft::{DocumentKind, RepositoryName};
 use flotilla_storage::StorageError;
 
+use super::answer::GapKind;
 use super::candidates::{Candidate, Candidates};
 use super::changes::Touched;
 use super::contents::IndexContents;
@@ -34,14 +35,6 @@ pub(crate) struct Searcher<'a> {
 pub(crate) struct Gap {
     pub(crate) kind: GapKind,
     pub(crate) reason: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum GapKind {
-    NotIndexed,
-    NoReport,
-    Outdated,
-    Incomplete,
 }
 
 /// An image, as far as the client may see it and its platforms matter.

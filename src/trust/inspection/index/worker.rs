@@ -91,7 +91,8 @@ impl ImageIndex {
         let mut worker = Worker::new(self.clone());
         loop {
             task.begin(SLICE_LIMIT);
-            let (began, load_before) = (Instant::now(), self.load());
+            let began = Instant::now();
+            let load_before = self.load();
             let revision = self.0.inspector.0.consensus.applied_index();
             let sliced = self.0.inspector.examine_for(None, READ_TIMEOUT, move |examiner| {
                 let has_more = worker.slice(examiner, revision);
