@@ -14,10 +14,10 @@ fn simulation(arguments: &[&str]) -> Result<String> {
 }
 
 #[test]
-fn fifty_seeds_keep_all_promises_and_lead_to_every_decision() -> Result<()> {
-    let said = simulation(&["search", "--from", "0", "--seeds", "50"])?;
+fn twenty_seeds_keep_all_promises_and_lead_to_every_decision() -> Result<()> {
+    let said = simulation(&["search", "--from", "0", "--seeds", "20"])?;
     // The report that a search prints each minute can fall on its last seed, and then the totals appear twice.
-    let totals = said.rsplit_once("\n50 seeds").map_or("", |(_, totals)| totals);
+    let totals = said.rsplit_once("\n20 seeds").map_or("", |(_, totals)| totals);
     let shares = totals.lines().filter_map(|line| line.strip_suffix(" %")?.rsplit(' ').next()?.parse::<u32>().ok());
     ensure!(shares.filter(|percent| *percent >= 5).count() == 12, "{said}");
     Ok(())

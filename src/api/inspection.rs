@@ -52,7 +52,7 @@ pub(super) async fn inspect_image(node: web::Data<Node>, request: HttpRequest) -
     let view = View::of(&request)?;
     let listing = WantedRows { findings, packages, limit: ROWS_MAX };
     let users = node.workloads.users(&view, image.repository.name(), Patience::Command).await;
-    let lineage = node.lineage(&view, &image.repository, digest).await?;
+    let lineage = node.lineage(&view, freshness, &image.repository, digest).await?;
     let body = node.inspector.examine(&view, READ_TIMEOUT, move |examiner| {
         let mut found = examiner.inspect(&image.repository, image.tag().as_ref(), digest, Wanted::Newest, &listing)?;
         users.add_to(&mut found, &image.repository.images().versions_in_pods(digest)?);

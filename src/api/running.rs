@@ -73,13 +73,14 @@ pub(super) async fn list_running(node: web::Data<Node>, request: HttpRequest) ->
     Ok(at_revision(images.revision, freshness, &images))
 }
 
-/// Searches the scans and SBOMs of the images of all pods and workloads. Takes one of `cve`, `package` and `severity`.
+/// Searches the images of all pods and workloads. Takes one question, as `GET /api/v1/search` does.
 #[cfg_attr(test, utoipa::path(
     params(
         ("cluster" = Option<String>, Query, description = "Only the cluster that reports under this name"),
         ("cve" = Option<String>, Query, description = "The id of a vulnerability, such as `CVE-2026-1234`"),
         ("package" = Option<String>, Query, description = "A part of a package's name, or `NAME@VERSION`"),
         ("severity" = Option<String>, Query, description = "The mildest severity that is listed, such as `high`"),
+        ("base" = Option<String>, Query, description = "The name of a base image, such as `debian:12`"),
     ),
     responses((status = 200, body = Exposure), (status = 404, body = Object, description = "The node knows no Kubernetes cluster")),
 ))]
@@ -89,8 +90,9 @@ pub(super) async fn search_running(node: web::Data<Node>, request: HttpRequest) 
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let cluster = query(&request, "cluster");
-    let exposure =
-        node.search_running(&View::of(&request)?, question, cluster.as_deref(), AnswerPage::Everything).await?;
+    let exposure = node
+        .search_running(&View::of(&request)?, freshness, question, cluster.as_deref(), AnswerPage::Everything)
+        .await?;
     Ok(at_revision(revision, freshness, &exposure))
 }
 

@@ -21,7 +21,7 @@ const PAGE_MAX: usize = 10_000;
 /// A response lists up to 10,000 images, and fewer if they have many matches. `omitted` counts the others.
 #[cfg_attr(test, utoipa::path(
     params(
-        ("text" = Option<String>, Query, description = "A vulnerability or a package, whichever the text can be"),
+        ("text" = Option<String>, Query, description = "A vulnerability, a package, a commit, a layer or a base, by the form of the text"),
         ("cve" = Option<String>, Query, description = "The id of a vulnerability, such as `CVE-2026-1234`"),
         ("package" = Option<String>, Query, description = "A part of a package's name, or `NAME@VERSION`"),
         ("severity" = Option<String>, Query, description = "The mildest severity that is listed, such as `high`"),
@@ -48,8 +48,9 @@ pub(super) async fn search_images(node: web::Data<Node>, request: HttpRequest) -
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let view = View::of(&request)?;
-    let found =
-        node.search(&view, &path, Patience::Command, move |searcher| Ok(searcher.ask(&question, page)?)).await?;
+    let found = node
+        .search(&view, freshness, &path, Patience::Command, move |searcher| Ok(searcher.ask(&question, page)?))
+        .await?;
     Ok(at_revision(revision, freshness, &found))
 }
 

@@ -21,7 +21,8 @@ use crate::values::registry_host::registry_of;
 /// An image would start if all its layers for the platforms of the worker nodes are stored here, worker nodes pull it from here, and
 /// policies admit it. The owners of teams see the images of their paths.
 ///
-/// With --cve, --package or --severity, searches the scans and SBOMs of these images instead, and says which images have none.
+/// With --cve, --package, --severity or --base, searches these images instead, and says which could not be judged. That needs
+/// the permission `audit`; owners use `flotilla search`.
 ///
 /// The exit status is 3 if a cluster is missing from the result.
 ///
@@ -54,13 +55,17 @@ pub(super) struct RunningCommand {
     #[arg(long, value_name = "SEVERITY", value_parser = Question::severity, conflicts_with_all = ["cve", "package", "fetch", "mirrored"])]
     severity: Option<Question>,
 
+    /// List the images that are built on one that has or had this name, such as debian:12
+    #[arg(long, value_name = "IMAGE", value_parser = Question::base, conflicts_with_all = ["cve", "package", "severity", "fetch", "mirrored"])]
+    base: Option<Question>,
+
     #[command(flatten)]
     query: Query,
 }
 
 impl RunningCommand {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        if let Some(question) = self.cve.as_ref().or(self.package.as_ref()).or(self.severity.as_ref()) {
+        if let Some(question) = [&self.cve, &self.package, &self.severity, &self.base].into_iter().flatten().next() {
             return api::run(search::running(&self.query, question, self.cluster.as_deref()));
         }
         api::run(async {

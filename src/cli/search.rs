@@ -25,13 +25,13 @@ const CHANGED: &str = "the answer has changed while it was read: search again, o
 /// Searches all images that have a tag or run, as far as you may pull them. Those that run come first; that needs the
 /// permission `audit`, or owning their team.
 ///
-/// The exit status is 3 if an image could not be judged, or if a cluster is missing from the result.
+/// The exit status is 3 if an image could not be judged, if a cluster is missing from the result, or if there are no images.
 ///
 /// Example: `flotilla search CVE-2021-44228`
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("question").required(true))]
 pub(super) struct Search {
-    /// The id of a vulnerability, or a package as for --package
+    /// A vulnerability, a package, a commit, a layer or a base, if its form says which
     #[arg(group = "question", value_parser = Question::guess)]
     text: Option<Question>,
 
@@ -83,7 +83,7 @@ impl Search {
             }
             text
         })?;
-        Ok(success_if_complete(found.is_complete()))
+        Ok(success_if_complete(found.is_complete() && found.total > 0))
     }
 
     /// Reads all pages of the answer.
@@ -112,7 +112,8 @@ impl Search {
             let request = request.query(&[question.parameter()]).query(&[("path", &self.path)]);
             request.query(&[("unknown", unknown)]).query(&[("skip", skip)])
         };
-        Ok(accepted(self.query.node.open(Method::GET, "/api/v1/search", fill).await?).await?.json().await?)
+        let response = self.query.node.open(Method::GET, "/api/v1/search", fill).await?;
+        Ok(accepted(api::of_new_route(response)?).await?.json().await?)
     }
 }
 
@@ -131,7 +132,7 @@ fn in_words(found: &Exposure, question: &Question, unknown_max: usize) -> String
         _ => matches(&found.affected, question),
     };
     let tables = [affected, unknown(&found.unknown, unknown_max)].into_iter().flatten();
-    Vec::from_iter(tables.chain([found.summary(question).join("\n")])).join("\n\n")
+    Vec::from_iter(tables.chain([[found.summary(question), found.caveats(question)].concat().join("\n")])).join("\n\n")
 }
 
 /// Its name, the beginning of its digest, and its other tags.
@@ -169,7 +170,7 @@ fn matches(images: &[ExposedImage], question: &Question) -> Option<String> {
         let id = if matches!(question, Question::Severity(_)) { format!(" ({})", found.id) } else { String::new() };
         table.add_row([
             name(one),
-            format!("{} {}", found.package, found.version),
+            found.in_words(),
             found.severity.map_or("-".to_owned(), |severity| format!("{severity}{id}")),
             if found.fixed.is_empty() { "-".to_owned() } else { found.fixed.clone() },
             format!("{}, {by}", made(&found.time, found.is_undated)),

@@ -54,7 +54,7 @@ use crate::registry::uploads::Uploads;
 use crate::registry::view::BlockedBlobs;
 use crate::second_site::SecondSites;
 use crate::trust::inspection::Inspector;
-use crate::trust::inspection::index::ImageIndex;
+use crate::trust::inspection::index::{ImageIndex, IndexFile};
 
 /// A running node.
 pub(crate) struct Node {
@@ -129,6 +129,7 @@ impl Node {
         audit: Option<AuditLog>,
         kubernetes: Option<Kubernetes>,
         installation: Option<Installation>,
+        index_file: IndexFile,
     ) -> Self {
         let config = blobs.config().clone();
         let consensus = blobs.consensus().clone();
@@ -173,7 +174,7 @@ impl Node {
                 kubernetes,
                 maintenance.reporters().clone(),
             ),
-            index: ImageIndex::new(inspector.clone(), blobs.disk().clone(), requests.clone(), &config),
+            index: ImageIndex::new(index_file, inspector.clone(), blobs.disk().clone(), requests.clone(), &config),
             inspector,
             admission,
             guard: Data::new(guard),

@@ -5,6 +5,7 @@ use flotilla_storage::Digest;
 use super::Node;
 use crate::admission::workloads::Patience;
 use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
 use crate::registry::image::{ImageName, Pointer};
 use crate::registry::view::{Repository, View};
 use crate::trust::inspection::index::{AnswerPage, Exposure, Lineage, Question, SearchScope, Searcher};
@@ -17,12 +18,13 @@ impl Node {
     pub(crate) async fn search<T: Send + 'static>(
         &self,
         view: &View,
+        freshness: Freshness,
         path: &str,
         patience: Patience,
         work: impl FnOnce(&Searcher<'_>) -> Result<T, HttpError> + Send + 'static,
     ) -> Result<T, HttpError> {
-        let in_use = self.workloads.images_in_use(view, patience).await.unwrap_or_default();
-        let scope = SearchScope { path: path.to_owned(), in_use, is_only_running: false };
+        let in_use = self.workloads.images_in_use(view, patience).await;
+        let scope = SearchScope { freshness, path: path.to_owned(), in_use, is_only_running: false };
         self.index.search(view, scope, patience.for_index(), work).await
     }
 
@@ -33,13 +35,14 @@ impl Node {
     pub(crate) async fn search_running(
         &self,
         view: &View,
+        freshness: Freshness,
         question: Question,
         only: Option<&str>,
         page: AnswerPage,
     ) -> Result<Exposure, HttpError> {
         view.everything()?;
-        let in_use = self.workloads.all_images_in_use(only).await?;
-        let scope = SearchScope { path: String::new(), in_use, is_only_running: true };
+        let in_use = Some(self.workloads.all_images_in_use(only).await?);
+        let scope = SearchScope { freshness, path: String::new(), in_use, is_only_running: true };
         let wait = Patience::Command.for_index();
         self.index.search(view, scope, wait, move |searcher| Ok(searcher.ask(&question, page)?)).await
     }
@@ -48,6 +51,7 @@ impl Node {
     pub(crate) async fn lineage(
         &self,
         view: &View,
+        freshness: Freshness,
         repository: &Repository,
         digest: Digest,
     ) -> Result<Option<Lineage>, HttpError> {
@@ -57,8 +61,9 @@ impl Node {
         if may_be_base {
             let name = ImageName { path: repository.to_string(), tag: None, digest: Some(Pointer::Digest(digest)) };
             let page = AnswerPage::Affected { skipped: 0, limit: DERIVED_MAX };
-            let found =
-                self.search(view, "", Patience::Page, move |searcher| Ok(searcher.ask(&Question::Base(name), page)?));
+            let found = self.search(view, freshness, "", Patience::Page, move |searcher| {
+                Ok(searcher.ask(&Question::Base(name), page)?)
+            });
             lineage.derived = Some(found.await?).filter(|found| found.affected_count() > 0);
         }
         Ok(Some(lineage))

@@ -41,10 +41,12 @@ pub(super) fn answer(question: &Question, found: &Exposure, page: AnswerPage, ad
             a href=(of_unknown) { "List the images that could not be judged" }
         }
     } };
+    let caveats = found.caveats(question);
     html! {
         (ui::notice(tone, &summary))
         @if !images.is_empty() { (table(images, now_ms)) }
         @if total > ROWS as u64 { (pager(own_address, skipped, total, &counted(total, "image", "images"))) }
+        @if !caveats.is_empty() { p.muted { (caveats.join(" ")) } }
     }
 }
 
@@ -93,7 +95,8 @@ pub(super) fn title(image: &ExposedImage, parameters: &str) -> Markup {
             }
             @if !image.used_by.is_empty() { (ui::badge(Tone::Neutral, Some(Icon::Server), "Runs")) }
         }
-        @if let (Some(digest), []) = (image.digest, &image.tags[..]) { small { (ui::short(&digest.to_string())) } }
+        // A name that runs may stand for another image by now.
+        @if let (Some(digest), false) = (image.digest, others.len() < image.tags.len()) { small { (ui::short(&digest.to_string())) } }
         @if !others.is_empty() { small {
             "Also " (Vec::from_iter(others.iter().take(NAMED_MAX).map(|tag| tag.as_str())).join(", "))
             @if more > 0 { " and " (counted(more, "other tag", "other tags")) }
@@ -127,7 +130,7 @@ fn report_match(found: &ReportMatch, now_ms: u64) -> Markup {
     html! {
         div {
             @if let Some(severity) = found.severity { (ui::severity(severity, capitalized(&severity.to_string()))) " " }
-            strong { bdi { (limited(&found.package)) " " (limited(&found.version)) } }
+            strong { bdi { (found.in_words()) } }
             @if !found.fixed.is_empty() { ", fixed in " bdi { (limited(&found.fixed)) } }
             @if found.signers.is_empty() { " " (unverified()) }
         }

@@ -37,6 +37,7 @@ use crate::process::signals;
 use crate::registry::uploads::Uploads;
 use crate::server::incompatible;
 use crate::server::ports::{self, Ports, bind};
+use crate::trust::inspection::index::IndexFile;
 
 /// How long a node that finds no majority after its start waits before it serves its own state.
 const SERVE_ALONE_AFTER: Duration = Duration::from_secs(30);
@@ -136,6 +137,7 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
         tokio::task::spawn_blocking(move || open(&config).map_err(|error| with_remedy(error, &config))).await??
     };
     log_start(&config, node_id);
+    let index_file = IndexFile::open(&config.data_dir);
 
     let installation = match &config.kubernetes_release {
         Some(name) => Installation::connect(name, config.kubeconfig.as_deref()).await?,
@@ -181,7 +183,7 @@ async fn serve(config: Config, stop_request: &CancellationToken) -> anyhow::Resu
     let started = Consensus::start(options(&config, node_id, clusters), &dialer).await;
     let consensus = started.map_err(|error| with_remedy(error.into(), &config))?;
     let blobs = Blobs::new(consensus.clone(), disk, config.clone(), PeerClient::new(&dialer)?);
-    let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation));
+    let node = web::Data::new(Node::new(blobs, secret, certificates, audit, kubernetes, installation, index_file));
 
     if let Some(auditing) = Auditing::of(&node) {
         auditing.start(&node).await?;

@@ -109,9 +109,9 @@ async fn measure(cluster: &Cluster, images: usize) -> Result<()> {
     until_ok(SOON, "the new scan is found", async || time_answer(&client, "cve=CVE-2026-9999", 1).await).await?;
     println!("a new scan is found after {:.1?}", began.elapsed());
 
+    let index_bytes = cluster.metric(node, "flotilla_index_memory_bytes").await?;
     peak_bytes = peak_bytes.max(measure_builds(cluster, &client).await?);
     let file_bytes = fs::metadata(node.data_dir.join("image-index"))?.len();
-    let index_bytes = cluster.metric(node, "flotilla_index_memory_bytes").await?;
     println!(
         "the index takes {:.1} MiB of memory, and its file {} KiB",
         index_bytes / f64::from(1 << 20),

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_raft::DocumentKind;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde::Serialize;
 use serde_json::json;
 
@@ -19,7 +19,6 @@ use crate::cli::teams::TeamOwner;
 use crate::client::api::{self, Node, if_not_admin};
 use crate::client::documents::{list_with_texts, take_text, tell_warnings};
 use crate::documents::account::Robot;
-use crate::http::FLOTILLA_REVISION;
 use crate::terminal::input;
 use crate::terminal::output::{complain, say_empty, table, time};
 use crate::values::duration::since_epoch;
@@ -209,11 +208,7 @@ async fn request_token(
 ) -> anyhow::Result<IssuedRobotToken> {
     let response =
         node.open(Method::POST, &format!("/api/v1/robots/{name}{below}"), |request| request.json(body)).await?;
-    ensure!(
-        response.status() != StatusCode::NOT_FOUND || response.headers().contains_key(FLOTILLA_REVISION.as_str()),
-        "this command needs a node of Flotilla 0.18 or later: upgrade the nodes first, or use the CLI of their release"
-    );
-    let issued = api::accepted(response).await?.json().await.with_context(|| {
+    let issued = api::accepted(api::of_new_route(response)?).await?.json().await.with_context(|| {
         format!(
             "the token is stored, but the response was lost: get another with `flotilla robot token {name} --revoke`"
         )

@@ -9,6 +9,7 @@ use crate::access::Client;
 use crate::admission::workloads::{RunningImage, RunningImages};
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
 use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::addresses::{in_query, of_image};
@@ -26,8 +27,9 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let client = client(&request)?;
     let freshness = node.catch_up().await?;
     if let Some(text) = parameter(&request, "search") {
-        let found =
-            search(&node, &request, &text).await.unwrap_or_else(|reason| ui::note(Tone::Warning, sentence(&reason)));
+        let found = search(&node, &request, freshness, &text)
+            .await
+            .unwrap_or_else(|reason| ui::note(Tone::Warning, sentence(&reason)));
         return Ok(Topic::Running.show(&client, freshness, &html! { (search_form(&text)) (found) }));
     }
 
@@ -55,11 +57,13 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 }
 
 /// Finds the images that have a vulnerability or a package.
-async fn search(node: &Node, request: &HttpRequest, text: &str) -> Result<Markup, String> {
-    let question = Question::guess(text)?;
+async fn search(node: &Node, request: &HttpRequest, freshness: Freshness, text: &str) -> Result<Markup, String> {
+    // This form has no options that could say what an ambiguous text means.
+    let question = Question::guess(text).or_else(|_| Question::of_reports(text))?;
     let view = View::of(request).map_err(|error| error.message())?;
     let page = affected::page(request);
-    let found = node.search_running(&view, question.clone(), None, page).await.map_err(|error| error.message())?;
+    let found =
+        node.search_running(&view, freshness, question.clone(), None, page).await.map_err(|error| error.message())?;
     let address = format!("/ui/running?search={}", in_query(text));
     Ok(affected::answer(&question, &found, page, &address, node.consensus.now_ms()))
 }

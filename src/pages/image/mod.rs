@@ -24,6 +24,7 @@ use super::ui;
 use crate::access::Client;
 use crate::admission::workloads::Patience;
 use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::registry::image::Artifact;
@@ -47,6 +48,7 @@ struct RequestedImage<'a> {
     /// `None` unless the reference is a tag.
     tag: Option<Tag>,
     offers: Offers,
+    freshness: Freshness,
     now_ms: u64,
 }
 
@@ -85,6 +87,7 @@ pub(super) async fn show(
         reference,
         tag: reference.parse().ok(),
         offers: Offers::of(node, request).await?,
+        freshness,
         now_ms: node.consensus.now_ms(),
     };
     let title = named.title();

@@ -29,7 +29,8 @@ const NAMESPACES_MAX: usize = 3;
 pub(super) async fn tab(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
     let facts = page.inspection.facts();
     let named = page.named;
-    let lineage = named.node.lineage(&View::of(named.request)?, named.repository, page.image.digest).await?;
+    let lineage =
+        named.node.lineage(&View::of(named.request)?, named.freshness, named.repository, page.image.digest).await?;
     let origin = origin(&facts, lineage.as_ref(), named.now_ms);
     let details = details(page, &facts, admission(page).await?);
     if page.is_chart() {

@@ -21,6 +21,7 @@ use crate::api::cluster;
 use crate::api::status::Verdict;
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
+use crate::http::freshness::Freshness;
 use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::registry::view::View;
@@ -41,8 +42,11 @@ pub(super) async fn list(node: web::Data<Node>, request: HttpRequest) -> Result<
     let freshness = node.catch_up().await?;
     let live = Live::images(&node, "**");
     let tab = if query(&request, "deleted").is_some() { DELETED } else { CURRENT };
-    let list =
-        if tab == DELETED { deleted::tab(&node, &request).await? } else { current(&node, &request, &asked).await? };
+    let list = if tab == DELETED {
+        deleted::tab(&node, &request).await?
+    } else {
+        current(&node, &request, freshness, &asked).await?
+    };
     let trouble = trouble(&node, &client).await?;
     let may_restore = client.may(Permission::Audit, None) || client.may(Permission::Manage, None);
     let content = html! {
@@ -78,7 +82,12 @@ fn heading(path: &str, client: &Client) -> Heading {
 }
 
 /// The repositories that exist.
-async fn current(node: &Node, request: &HttpRequest, asked: &ListQuery) -> Result<Markup, HttpError> {
+async fn current(
+    node: &Node,
+    request: &HttpRequest,
+    freshness: Freshness,
+    asked: &ListQuery,
+) -> Result<Markup, HttpError> {
     let view = View::of(request)?;
     let now_ms = node.consensus.now_ms();
     let wanted = asked.clone();
@@ -87,7 +96,7 @@ async fn current(node: &Node, request: &HttpRequest, asked: &ListQuery) -> Resul
     let mut described = (HashSet::new(), true);
     if !asked.search.is_empty() {
         let terms = SearchTerms::of(&asked.search);
-        let scope = SearchScope { path: asked.path.clone(), ..SearchScope::default() };
+        let scope = SearchScope { freshness, path: asked.path.clone(), in_use: None, is_only_running: false };
         let wait = Patience::Page.for_index();
         described =
             node.index.search(&view, scope, wait, move |searcher| Ok(names::described(searcher, &terms)?)).await?;

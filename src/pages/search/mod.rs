@@ -100,7 +100,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         "Results for “" bdi { (limited(&text)) } "”"
         @if search.only.is_some() { ". " a href={ "/ui/search?q=" (in_query(&text)) } { "Show all kinds of results" } }
     };
-    let results = node.search(&view, "", Patience::Page, move |searcher| Ok(search.results(searcher)?)).await?;
+    let results =
+        node.search(&view, freshness, "", Patience::Page, move |searcher| Ok(search.results(searcher)?)).await?;
     Ok(page.show(&html! {
         (Heading { lead: Some(lead), ..Heading::new("Search") })
         (results)
@@ -141,7 +142,7 @@ impl RegistrySearch {
             ResultGroup::Commit => ("Images built from this commit", Question::commit(&self.text)),
             ResultGroup::Base => ("Images built on this base", Question::base(self.terms.image_name())),
             ResultGroup::Reports if is_digest => return Ok(None),
-            ResultGroup::Reports => match Question::guess(&self.text) {
+            ResultGroup::Reports => match Question::of_reports(&self.text) {
                 Ok(question @ Question::Vulnerability(_)) => ("Images with this vulnerability", Ok(question)),
                 Ok(question @ Question::Package(_)) => ("Images with this package", Ok(question)),
                 Ok(question) => ("Images with this vulnerability or package", Ok(question)),

@@ -65,14 +65,14 @@ impl NameSearch<'_> {
         let examiner = self.searcher.examiner;
         // The searcher has a warning for each repository whose tags cannot be read.
         let release = examiner.release(repository).unwrap_or_default();
-        let about = release.as_ref().map(|(_, record)| examiner.about(repository.name(), &record.digest));
-        let about = about.unwrap_or_default();
+        let about = release.as_ref().map(|(_, record)| self.searcher.about(repository.name(), record.digest));
+        let (artifact, description) = about.unwrap_or_default();
         let name = html! {
             a href=(of_repository(repository)) { (repository.name().as_str()) }
-            @if !about.description.is_empty() { small { bdi { (limited(&about.description)) } } }
+            @if !description.is_empty() { small { bdi { (limited(description)) } } }
         };
         html! { tr {
-            td.name { (ui::named(Icon::of(&about.artifact), &name)) }
+            td.name { (ui::named(Icon::of(&artifact), &name)) }
             td.wrap { @if let Some((tag, _)) = &release { (ui::tag(tag.as_str(), &of_image(repository, tag))) } }
         } }
     }

@@ -109,14 +109,29 @@ pub(super) fn by_vulnerability(
     filter: &FindingFilter,
 ) -> Option<Markup> {
     let rank = |finding: &IndexedFinding<'_>| (!finding.is_verified, finding.vulnerability.severity);
+    let mut rows = Vec::new();
     let mut by_id = HashMap::new();
+    // There are millions of findings, so each id is only looked up once for each rating.
+    let mut by_number = Vec::new();
     for (index, image) in images.iter().enumerate() {
         for finding in image.matching(filter) {
-            let first =
-                SpreadFinding { example: finding, has_other_packages: false, images: 0, running: 0, last_image: None };
-            let spread = by_id.entry(&finding.vulnerability.id).or_insert(first);
-            spread.has_other_packages =
-                spread.has_other_packages || spread.example.package.name != finding.package.name;
+            by_number.resize(by_number.len().max(finding.vulnerability_number + 1), None);
+            let position = *by_number[finding.vulnerability_number]
+                .get_or_insert_with(|| *by_id.entry(&finding.vulnerability.id).or_insert(rows.len()));
+            if position == rows.len() {
+                rows.push(SpreadFinding {
+                    example: finding,
+                    has_other_packages: false,
+                    images: 0,
+                    running: 0,
+                    last_image: None,
+                });
+            }
+            let spread = &mut rows[position];
+            let is_same_row = std::ptr::eq(spread.example.package, finding.package);
+            if !spread.has_other_packages && !is_same_row {
+                spread.has_other_packages = spread.example.package.name != finding.package.name;
+            }
             if rank(&finding) < rank(&spread.example) {
                 spread.example = finding;
             }
@@ -130,7 +145,6 @@ pub(super) fn by_vulnerability(
     if by_id.is_empty() {
         return None;
     }
-    let mut rows = Vec::from_iter(by_id.into_values());
     rows.sort_unstable_by_key(|row| {
         let IndexedFinding { vulnerability, is_verified, .. } = row.example;
         (vulnerability.severity, !is_verified, Reverse((row.running, row.images)), &vulnerability.id)
@@ -151,7 +165,7 @@ pub(super) fn by_vulnerability(
 }
 
 fn vulnerability_row(row: &SpreadFinding<'_>) -> Markup {
-    let IndexedFinding { vulnerability, package, is_verified } = row.example;
+    let IndexedFinding { vulnerability, package, is_verified, .. } = row.example;
     let severity = vulnerability.severity;
     html! { tr {
         td.name { (ui::advisory(&vulnerability.id)) }

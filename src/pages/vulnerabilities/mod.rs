@@ -114,6 +114,9 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let knows_workloads = client.confined_to(Permission::Audit).is_none_or(|teams| !teams.is_empty());
     let asked = FindingsQuery::of(&request, knows_workloads);
     let is_only_running = asked.tab == FindingsTab::Running;
+    if is_only_running && !knows_workloads {
+        return Err(HttpError::forbidden("seeing what runs needs the permission audit, or owning a team"));
+    }
     let lead = match asked.tab {
         FindingsTab::Running => "What scans have found in the images that run in Kubernetes.",
         _ if knows_workloads => "What scans have found in all images that have a tag or run.",
@@ -126,7 +129,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         } };
         html! { (tabs(&asked)) (ui::empty(Icon::Server, "No Kubernetes cluster is connected", &advice)) }
     } else {
-        let scope = SearchScope { path: asked.path.clone(), in_use: in_use.unwrap_or_default(), is_only_running };
+        let scope = SearchScope { freshness, path: asked.path.clone(), in_use, is_only_running };
         let wait = Patience::Page.for_index();
         node.index.search(&view, scope, wait, move |searcher| Ok(overview(searcher, &asked)?)).await?
     };
@@ -146,7 +149,7 @@ fn overview(searcher: &Searcher<'_>, asked: &FindingsQuery) -> Result<Markup, St
     }
     let severities = Severity::ALL.map(|wanted| searcher.severity_filter(|severity| severity == wanted));
     let mut filter = searcher.severity_filter(|severity| asked.severity.is_none_or(|mildest| severity <= mildest));
-    let question = (!asked.text.is_empty()).then(|| Question::guess(&asked.text));
+    let question = (!asked.text.is_empty()).then(|| Question::of_reports(&asked.text));
     if let Some(Ok(question)) = &question {
         filter = filter.and(&searcher.filter(question));
     }

@@ -119,9 +119,14 @@ fn reports_are_read_however_they_are_attached_and_searched_for_what_runs() -> Re
         })
         .await?;
         says(cluster, "running --cve CVE-2026-9999", &["No image is known to have", "For 2 of the unaffected"]).await?;
-        says(cluster, "running --cve CVE-2026-9999", &["For 1 of the unaffected, the scan does not say"]).await?;
-        says(cluster, "running --package busybox@1.37", &["5 of 11 images have busybox@1.37", "other.example/app:v1"])
+        says(cluster, "running --cve CVE-2026-9999", &["For 1 of the unaffected, the scan does not say how old it is"])
             .await?;
+        says(
+            cluster,
+            "running --package busybox@1.37",
+            &["5 of 11 images have the package busybox@1.37", "other.example/app:v1"],
+        )
+        .await?;
         let scanned = push_for(&client, "app", "trivy", "amd64").await?.digest;
         let subject = Subject { client: &client, repository: "app", digest: &scanned };
         subject.attach("application/vnd.example.grype+json", "{\"matches".to_owned(), json!({})).await?;

@@ -108,7 +108,7 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
         }
         let compared = page(&client, "/ui/repositories/browser/app?image=only-arm&with=only-amd", 200).await?;
         ensure!(
-            compared.contains("Layers of linux/arm64 and linux/amd64") && compared.contains("Only in"),
+            compared.contains("Layers of linux/arm64 and linux/amd64") && compared.contains("In only-arm:"),
             "{compared}"
         );
 

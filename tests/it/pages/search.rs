@@ -151,7 +151,11 @@ fn every_result_can_be_reached_and_the_highest_version_comes_first() -> Result<(
             shows(&client, &path, &["1 to 50 of 60", "?image=1.59.0", "!?image=1.9.0", "skip=50"]).await?;
             shows(&client, &format!("{path}&skip=50"), &["51 to 60 of 60", "?image=1.9.0", "?image=1.0.0"]).await?;
         }
-        shows(&client, "/ui/search?q=zlib", &["Nothing is known about zlib", "60 without an SBOM", "!Nothing found"])
-            .await
+        shows(
+            &client,
+            "/ui/search?q=zlib",
+            &["Nothing is known about the package zlib", "60 without an SBOM", "!Nothing found"],
+        )
+        .await
     })
 }

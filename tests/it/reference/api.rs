@@ -22,6 +22,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "watch",
             "tags",
             "inspection",
+            "search",
             "resolve",
             "promotions",
             "undo",

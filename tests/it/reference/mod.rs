@@ -22,6 +22,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("tag history", "GET /api/v1/repositories/{repository}/tags/{tag}/history"),
     ("tag rollback", "POST /api/v1/repositories/{repository}/tags/{tag}/rollback"),
     ("tag move", "POST /api/v1/transactions"),
+    ("search", "GET /api/v1/search"),
     ("inspect", "GET /api/v1/inspection"),
     ("promote", "POST /api/v1/promotions"),
     ("export", "GET /api/v1/images"),

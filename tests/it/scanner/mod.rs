@@ -18,6 +18,7 @@ use chaos_tests::webhooks::{Hook, pod};
 
 use crate::fixture::{SOON, on_cluster_with, push_index_of, succeeds, want};
 use crate::problems::Views;
+use crate::search::says;
 use crate::{reporters, upstreams};
 
 const APP: &str = "team/app";
@@ -112,6 +113,8 @@ fn an_image_is_denied_until_each_platform_has_passed() -> Result<()> {
         denies(cluster, "mixed", "for linux/arm64, it has CVE-2099-0001 (critical) in openssl 1.0-r0, fixed in 2.0-r0")
             .await?;
         ensure!(waited(cluster, "vulnerable", "1m").await? == Some(1));
+        says(cluster, "search CVE-2099-0001", &["(linux/arm64)", "by flotilla-scanner", "2 of 3 images have"]).await?;
+        says(cluster, "search zlib", &["2 of 3 images have", "All others have an SBOM"]).await?;
         client.manifest(APP, "vulnerable").await?.expect(&[200])?;
         Ok(())
     })

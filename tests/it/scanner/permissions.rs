@@ -52,6 +52,7 @@ fn only_the_scanner_writes_scans_and_it_writes_nothing_else() -> Result<()> {
         succeeds(cluster, &["promote", "team/app:v1", "team/released:v1", &user]).await?;
         let shown = succeeds(cluster, &["inspect", "team/released:v1", &user]).await?;
         ensure!(shown.contains("[verified] 1 critical"), "{shown}");
+        crate::search::says(cluster, &format!("search CVE-2099-0001 {user}"), &["2 of 2 images have"]).await?;
 
         let thief = cluster.client().logged_in("flotilla-scanner", &token_of(&scanner.read("key"))?);
         thief.manifest(APP, "v1").await?.expect(&[200])?;

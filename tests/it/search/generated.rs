@@ -239,7 +239,7 @@ impl World<'_> {
                 let (is_affected, is_judged) = match question.split_once('=').unwrap() {
                     ("base", _) => {
                         let (base, is_derived) = &self.layers[&image.1];
-                        (may_pull(BASE) && *is_derived && !base.is_empty(), may_pull(BASE))
+                        (may_pull(BASE) && *is_derived && !base.is_empty(), !is_derived)
                     }
                     (kind, text) => read(reading, kind, text),
                 };

@@ -7,15 +7,16 @@ use std::fs;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Way};
-use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::cluster::{Cluster, Node, Options};
 use chaos_tests::fixture::{on_own_cluster, report_running};
-use chaos_tests::image::{Image, sha256};
+use chaos_tests::image::{Image, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use chaos_tests::reports::{Finding, SBOM, SCAN, Subject, sbom, scan};
 use chaos_tests::signing::Key;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, block_on, command, on_cluster_with};
+use crate::fixture::{SOON, add, block_on, command, on_cluster_with};
+use crate::second_site::{follow, on_sites};
 
 const SPRING: Finding<'_> = ["CVE-2022-22965", "CRITICAL", "spring-beans", "5.3.17", "5.3.18"];
 
@@ -37,7 +38,7 @@ fn running(name: &str, digest: &str) -> Value {
 
 /// Waits until a command prints all of `wanted`, in this order. A text that begins with `!` must be absent. Returns whether the
 /// command has succeeded.
-async fn says(cluster: &Cluster, line: &str, wanted: &[&str]) -> Result<bool> {
+pub(crate) async fn says(cluster: &Cluster, line: &str, wanted: &[&str]) -> Result<bool> {
     until_ok(SOON, line, async || {
         let (is_done, said) = command(cluster, &Vec::from_iter(line.split(' '))).await?;
         let mut rest = said.as_str();
@@ -119,13 +120,18 @@ fn an_image_names_its_base_and_an_old_base_lists_what_is_built_on_it() -> Result
             "org.opencontainers.image.base.name": "reg.example/library/debian:12",
             "org.opencontainers.image.base.digest": sha256(b"debian 11.9"),
         });
-        client.push("shop/named", "1", &image(&["other"]).annotated(named), Way::Post).await?;
+        client.push("shop/named", "1", &image(&["debian 11.9", "named"]).annotated(named), Way::Post).await?;
         says(cluster, "inspect shop/named:1", &["library/debian:12", "according to an annotation", "moved on"]).await?;
         says(cluster, "search --base debian:12", &["shop/named:1", "3 of 5 images have"]).await?;
-        ensure!(
-            !says(cluster, "search --base alpine:3", &["No image is known", "4 of 5 images could not be judged"])
-                .await?
-        );
+        client.push("shop/chained", "1", &image(&["debian 11.9", "named", "chained"]), Way::Post).await?;
+        says(cluster, "search debian:12", &["shop/chained:1", "4 of 6 images have", "1 of them is known to run"])
+            .await?;
+
+        // Without the old base, nothing says where these layers come from.
+        client.delete(&format!("/v2/library/debian/manifests/{}", old.digest)).await?.expect(&[202])?;
+        let wanted = ["unknown", "shop/app:1.0.0", "base/java:21", "2 of 6 images could not be judged"];
+        ensure!(!says(cluster, "search --base debian:12 --unknown", &wanted).await?);
+        says(cluster, "running --base debian:12", &["shop/app:1.0.0", "may come from"]).await?;
 
         // Docker compresses the layers of a base anew.
         for (name, layers, ids) in
@@ -140,17 +146,30 @@ fn an_image_names_its_base_and_an_old_base_lists_what_is_built_on_it() -> Result
 }
 
 #[test]
-fn a_full_index_drops_the_largest_image_and_says_so() -> Result<()> {
+fn a_full_index_drops_the_largest_images_and_says_so() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::with_args(["--index-memory", "200KiB"]) }, async |cluster| {
         let client = cluster.client();
+        client.apply(DOCUMENTS).await?;
         push_scanned(&client, "small:1", &scan(&[SPRING], "", 1)).await?;
         let huge = push_scanned(&client, "huge:1", &scan(&[], "", 1)).await?;
         let packages = (0..2000).map(|number| (format!("package-{number}"), "1.0".to_owned()));
         Subject { client: &client, repository: "huge", digest: &huge.digest }
             .attest(&Key::new()?, SBOM, &sbom(packages))
             .await?;
-        let wanted = ["small:1", "spring-beans 5.3.17", "huge:1", "`index_memory`", "1 not indexed"];
-        says(cluster, "search spring --unknown", &wanted).await.map(drop)
+        let wanted = ["small:1", "spring-beans 5.3.17", "huge:1", "too large"];
+        report_running(&client, "prod", &[running("huge:1", &huge.digest)]).await?;
+        says(cluster, "search spring --unknown", &wanted).await?;
+
+        for number in 0..6 {
+            let repository = format!("medium-{number}");
+            let medium = push_scanned(&client, &format!("{repository}:1"), &scan(&[], "", 1)).await?;
+            let packages = (0..300).map(|package| (format!("{number}-{package}"), "1.0".to_owned()));
+            let subject = Subject { client: &client, repository: &repository, digest: &medium.digest };
+            subject.attest(&Key::new()?, SBOM, &sbom(packages)).await?;
+        }
+        says(cluster, "search spring --unknown", &["spring-beans 5.3.17", "medium-", "the index is full"])
+            .await
+            .map(drop)
     })
 }
 
@@ -171,4 +190,95 @@ fn the_file_of_the_index_gives_way_on_a_full_disk() -> Result<()> {
         cluster.node(0).restart()?;
         says(cluster, "search spring", &["1 of 1 image has"]).await.map(drop)
     }))
+}
+
+#[test]
+fn a_match_names_its_platform_unless_all_have_it() -> Result<()> {
+    on_cluster_with(one_node(), async |cluster| {
+        let client = cluster.client();
+        client.apply(DOCUMENTS).await?;
+        let zlib = ["CVE-2026-2000", "LOW", "zlib", "1.3", ""];
+        let mut entries = Vec::new();
+        for (architecture, findings) in [("amd64", &[zlib][..]), ("arm64", &[zlib, SPRING])] {
+            let image =
+                Image::of(json!({"os": "linux", "architecture": architecture}).to_string().into(), vec!["a".into()]);
+            client.push("app", &image.digest, &image, Way::Post).await?;
+            let subject = Subject { client: &client, repository: "app", digest: &image.digest };
+            subject.attest(&Key::new()?, SCAN, &scan(findings, architecture, 1)).await?;
+            let mut entry = descriptor(OCI_MANIFEST, &image.manifest);
+            entry["platform"] = json!({"os": "linux", "architecture": architecture});
+            entries.push(entry);
+        }
+        let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}).to_string();
+        client.put_manifest("app", "1", OCI_INDEX, index.clone().into()).await?.expect(&[201])?;
+        report_running(&client, "prod", &[running("app:1", &sha256(index.as_bytes()))]).await?;
+        says(cluster, "search CVE-2022-22965", &["spring-beans 5.3.17 (linux/arm64)"]).await?;
+        says(cluster, "search CVE-2026-2000", &["zlib 1.3", "!linux/"]).await?;
+        says(cluster, "running --cve CVE-2022-22965", &["0 of 1 image has"]).await.map(drop)
+    })
+}
+
+#[test]
+fn whatever_runs_is_counted_and_a_base_needs_no_tag() -> Result<()> {
+    on_cluster_with(one_node(), async |cluster| {
+        let client = cluster.client();
+        client.apply(DOCUMENTS).await?;
+        let base = image(&["ubuntu"]);
+        client.push("ubuntu", &base.digest, &base, Way::Post).await?;
+        client.push("app", "1", &image(&["ubuntu", "app"]), Way::Post).await?;
+        says(cluster, "search --base ubuntu", &["app:1", "1 of 1 image has"]).await?;
+
+        let wasm = client.manifest("app", "1").await?.text().replace(OCI_CONFIG, "application/vnd.wasm.config.v0+json");
+        client.put_manifest("app", "wasm", OCI_MANIFEST, wasm.clone().into()).await?.expect(&[201])?;
+        report_running(&client, "prod", &[running("app:wasm", &sha256(wasm.as_bytes()))]).await?;
+        says(cluster, "running --cve CVE-2026-1234", &["app:wasm", "1 of 1 image could not be judged"]).await.map(drop)
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_without_a_quorum_gives_no_all_clear() -> Result<()> {
+    on_cluster_with(Options::default(), async |cluster| {
+        push_scanned(&cluster.client(), "app:1", &scan(&[], "", 1)).await?;
+        ensure!(says(cluster, "search CVE-2026-1234", &["0 of 1 image has"]).await?);
+        cluster.node(1).kill();
+        cluster.node(2).kill();
+        let asked = cluster.client().only(0).with_timeout(SOON);
+        let answer = asked.get("/api/v1/search?cve=CVE-2026-1234").await?.expect(&[200])?.json();
+        ensure!(answer["warnings"].to_string().contains("no quorum"), "{answer}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_replica_that_cannot_reach_its_primary_gives_no_all_clear() -> Result<()> {
+    on_sites(async |primary, replica| {
+        push_scanned(&primary.client(), "app:1", &scan(&[], "", 1)).await?;
+        follow(replica, primary, "").await?;
+        says(replica, "search CVE-2026-1234", &["0 of 1 image has", "!behind"]).await?;
+        primary.nodes().iter().for_each(Node::kill);
+        ensure!(!says(replica, "search CVE-2026-1234", &["this site is behind its primary"]).await?);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_report_in_the_repository_of_a_signer_only_counts_for_those_who_may_read_it() -> Result<()> {
+    on_cluster_with(Options { auth: true, ..one_node() }, async |cluster| {
+        let root =
+            cluster.client().logged_in("root", &add(cluster, &["robot", "add", "root", "--group", "admins"]).await?);
+        let reader = format!("--user=reader:{}", add(cluster, &["robot", "add", "reader"]).await?);
+        let key = Key::new()?;
+        let rules = "{kind: access, rules: [{who: ['robot:reader'], may: pull, repositories: [app]}]}";
+        root.apply(&format!("{rules}\n---\n{}repository: scans", key.signer("ci"))).await?;
+        let app = image(&["app"]);
+        root.push("app", "1", &app, Way::Post).await?;
+        says(cluster, "search spring", &["1 without an SBOM"]).await?;
+        let subject = Subject { client: &root, repository: "scans", digest: &app.digest };
+        let attached = subject.attest(&key, SCAN, &scan(&[SPRING], "", 1)).await?;
+        says(cluster, "search CVE-2022-22965", &["app:1", "by ci"]).await?;
+        says(cluster, &format!("search CVE-2022-22965 {reader}"), &["1 without a scan", "!spring"]).await?;
+        root.delete(&format!("/v2/scans/manifests/{attached}")).await?.expect(&[202])?;
+        says(cluster, "search CVE-2022-22965", &["1 without a scan", "!spring"]).await.map(drop)
+    })
 }

@@ -72,8 +72,7 @@ impl Comparison {
         let head = html! { th { (text.column) } @for name in &self.names { th { (brief(name)) } } };
         let rows = html! { @for Difference { key, sides } in &differences[skipped..end] { tr {
             td.wrap { (name(key)) }
-            // Where there are several values, some may be on both sides.
-            @let place = if sides[0].len() * sides[1].len() > 1 { "In" } else { "Only in" };
+            @let place = if sides.iter().any(Vec::is_empty) { "Only in" } else { "In" };
             @for ((values, cell), image) in sides.iter().zip(cells(sides)).zip(&self.names) {
                 @if values.is_empty() {
                     td.side.minor.muted { "–" }

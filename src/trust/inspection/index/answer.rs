@@ -18,6 +18,13 @@ pub(crate) struct Exposure {
     pub(crate) unknown: Vec<ExposedImage>,
     /// In a search of what runs: those that are unaffected according to reports that no signer vouches for.
     pub(crate) unverified: Vec<ExposedImage>,
+    /// How many of the affected images run, as far as the client may know. Null if it may know of none, if no cluster is set up,
+    /// and in a search of what runs.
+    #[serde(default)]
+    pub(crate) running: Option<u64>,
+    /// Whether images that run without a tag were not searched: no cluster is set up, or the client may know of none.
+    #[serde(default)]
+    pub(crate) is_only_tagged: bool,
     /// How many images the three lists leave out.
     #[serde(default)]
     pub(crate) omitted: OmittedImages,
@@ -103,6 +110,9 @@ pub(crate) struct ReportMatch {
     pub(crate) id: String,
     pub(crate) package: String,
     pub(crate) version: String,
+    /// The platforms that have it; empty if all do, or if that is not known.
+    #[serde(default)]
+    pub(crate) platforms: Vec<String>,
     /// Null in a search for a package.
     pub(crate) severity: Option<Severity>,
     /// The version with a fix; empty if the report knows none.
@@ -216,6 +226,18 @@ impl Lineage {
     }
 }
 
+impl ReportMatch {
+    /// The package with its version, and its platforms if only some have it.
+    pub(crate) fn in_words(&self) -> String {
+        let Self { package, version, platforms, .. } = self;
+        if platforms.is_empty() {
+            format!("{package} {version}")
+        } else {
+            format!("{package} {version} ({})", platforms.join(", "))
+        }
+    }
+}
+
 impl GapCounts {
     pub(crate) fn add(&mut self, kind: GapKind) {
         match kind {
@@ -270,16 +292,20 @@ impl Exposure {
             Question::Package(_) => "an SBOM",
             Question::Either(_) => "both a scan and an SBOM",
             Question::Commit(_) => "a known commit",
-            Question::Layer(_) | Question::Base(_) => "known layers to compare",
+            Question::Layer(_) => "known layers",
+            Question::Base(_) => "a known origin",
         };
         let affected = self.affected_count();
         let unknown = self.unknown_count();
         let mut lines = vec![match affected {
             0 if unknown == total => format!("Nothing is known about {question}."),
             0 if !self.is_complete() => format!("No image is known to have {question}."),
-            1 => format!("1 of {total} {images} has {question}."),
+            _ if affected == 1 || total == 1 => format!("{affected} of {total} {images} has {question}."),
             _ => format!("{affected} of {total} {images} have {question}."),
         }];
+        if let (Some(running), 1..) = (self.running, affected) {
+            lines.push(format!("{running} of them {} known to run.", if running == 1 { "is" } else { "are" }));
+        }
         if unknown > 0 {
             let reasons = self.gaps.in_words(report);
             let colon = if reasons.is_empty() { "" } else { ": " };
@@ -291,19 +317,25 @@ impl Exposure {
         } else if affected < total {
             lines.push(format!("All others have {report}."));
         }
-        let unverified = self.unverified_count();
-        if unverified > 0 {
-            lines.push(format!("For {unverified} of the unaffected, no signer vouches for the report."));
-        }
-        if question.needs_findings() {
-            self.add_ages(&mut lines);
-        }
         lines.extend(self.warnings.iter().map(|warning| format!("Note that {warning}.")));
         lines
     }
 
-    /// Says how old the scans of the unaffected images are.
-    fn add_ages(&self, lines: &mut Vec<String>) {
+    /// Says what was not searched, and how far the reports of the unaffected images can be trusted.
+    pub(crate) fn caveats(&self, question: &Question) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.is_only_tagged {
+            lines.push(
+                "Only images with a tag were searched, because what runs is unknown or hidden from you.".to_owned(),
+            );
+        }
+        let unverified = self.unverified_count();
+        if unverified > 0 {
+            lines.push(format!("For {unverified} of the unaffected, no signer vouches for the report."));
+        }
+        if !question.needs_findings() {
+            return lines;
+        }
         let Self { oldest_report, unknown_databases, undated, .. } = self;
         if let Some(time) = oldest_report {
             lines.push(format!(
@@ -311,10 +343,13 @@ impl Exposure {
             ));
         }
         if *unknown_databases > 0 {
-            lines.push(format!("For {unknown_databases} of the unaffected, the database may be older than the scan."));
+            lines.push(format!(
+                "For {unknown_databases} of the unaffected, the scan does not say how old its database is."
+            ));
         }
         if *undated > 0 {
             lines.push(format!("For {undated} of the unaffected, the scan does not say how old it is."));
         }
+        lines
     }
 }

@@ -6,11 +6,12 @@ use roaring::RoaringBitmap;
 use super::answer::{AnswerPage, CommitMatch, ExposedImage, Exposure, GapKind, ReportMatch};
 use super::bases::{BaseMatch, WantedBases};
 use super::candidates::Candidate;
-use super::image::{ImageKey, IndexedReport, Origin};
+use super::image::{ImageKey, IndexedImage, IndexedReport, Origin};
 use super::question::{CommitQuestion, Question};
 use super::searcher::{Coverage, Gap, Searcher, Seen};
 use crate::registry::image::{Artifact, ShortDigest};
 use crate::trust::inspection::attached_file::ReportList;
+use crate::trust::inspection::platform_name;
 use crate::values::timestamp::rfc3339;
 
 /// The most matches and the most tags of one image.
@@ -46,7 +47,7 @@ struct Verdict<'a> {
 
 /// Why an image is affected.
 enum Evidence<'a> {
-    Reports(Vec<&'a IndexedReport>),
+    Reports(&'a IndexedImage, Vec<&'a IndexedReport>),
     Commit(CommitMatch),
     Layer,
     Base(BaseMatch<'a>),
@@ -63,13 +64,18 @@ impl<'a> Searcher<'a> {
     pub(crate) fn ask(&self, question: &'a Question, page: AnswerPage) -> Result<Exposure, StorageError> {
         let matcher = self.matcher(question)?;
         let mut answer = Exposure { warnings: self.warnings().to_vec(), ..Exposure::default() };
+        if matches!(&matcher, Matcher::Base(bases) if !bases.is_known()) {
+            answer.warnings.push("no image that you may pull has or had this name".to_owned());
+        }
         let mut oldest_ms = None::<u64>;
         let mut matches = 0;
+        let mut running = 0;
         for candidate in self.candidates() {
             let Some(verdict) = self.judge(candidate, &matcher)? else { continue };
             answer.total += 1;
             let Coverage { gap, best } = &verdict.coverage;
             let (list, omitted, range) = if verdict.evidence.is_some() {
+                running += u64::from(candidate.runs());
                 let range = if let AnswerPage::Affected { skipped, limit } = page { (skipped, limit) } else { (0, 0) };
                 (&mut answer.affected, &mut answer.omitted.affected, range)
             } else if let Some(gap) = gap {
@@ -97,6 +103,8 @@ impl<'a> Searcher<'a> {
                 *omitted += 1;
             }
         }
+        answer.is_only_tagged = self.candidates.is_only_tagged;
+        answer.running = self.candidates.tells_running.then_some(running);
         answer.oldest_report = oldest_ms.map(rfc3339);
         Ok(answer)
     }
@@ -155,7 +163,7 @@ impl<'a> Searcher<'a> {
         let verdict = match (matcher, &seen, &candidate.key) {
             (Matcher::Commit(commit), ..) => self.judge_commit(candidate, &seen, commit)?,
             (Matcher::Rows(wanted), Ok(seen), _) => {
-                return Ok((!seen.needs_no_reports()).then(|| self.judge_reports(seen, wanted)));
+                return Ok((candidate.runs() || !seen.needs_no_reports()).then(|| self.judge_reports(seen, wanted)));
             }
             (_, Ok(seen), Some(key)) if self.is_withheld(key, seen.image)? => {
                 Verdict::unknown(Some(Gap::new(GapKind::Incomplete, "it is blocked")))
@@ -172,7 +180,7 @@ impl<'a> Searcher<'a> {
             }
             (_, Err(gap), _) => Verdict::unknown(Some(gap.clone())),
         };
-        let is_image = seen.ok().is_none_or(|seen| seen.image.artifact == Artifact::Image);
+        let is_image = candidate.runs() || seen.ok().is_none_or(|seen| seen.image.artifact == Artifact::Image);
         Ok((is_image || verdict.evidence.is_some()).then_some(verdict))
     }
 
@@ -183,7 +191,7 @@ impl<'a> Searcher<'a> {
         let reports = Vec::from_iter(seen.reports.iter().copied().filter(has_match));
         let mut verdict = Verdict::default();
         if !reports.is_empty() {
-            verdict.evidence = Some(Evidence::Reports(reports));
+            verdict.evidence = Some(Evidence::Reports(seen.image, reports));
         }
         for list in &wanted.lists {
             let Coverage { gap, best } = self.coverage(seen, *list);
@@ -239,7 +247,9 @@ impl<'a> Searcher<'a> {
         let mut image = self.describe(candidate)?;
         image.gap = verdict.coverage.gap.map(|gap| gap.reason);
         match (verdict.evidence, matcher) {
-            (Some(Evidence::Reports(reports)), Matcher::Rows(wanted)) => image.matches = self.matches(&reports, wanted),
+            (Some(Evidence::Reports(indexed, reports)), Matcher::Rows(wanted)) => {
+                image.matches = self.matches(indexed, &reports, wanted);
+            }
             (Some(Evidence::Commit(commit)), _) => image.commit = Some(commit),
             (Some(Evidence::Base(base)), _) => image.base = Some(self.describe_base(&base)?),
             _ => {}
@@ -248,7 +258,7 @@ impl<'a> Searcher<'a> {
     }
 
     /// The first matches in some reports: the verified ones, and then the worst.
-    fn matches(&self, reports: &[&IndexedReport], wanted: &WantedRows) -> Vec<ReportMatch> {
+    fn matches(&self, image: &IndexedImage, reports: &[&IndexedReport], wanted: &WantedRows) -> Vec<ReportMatch> {
         let rows = &self.contents.rows;
         let mut found = Vec::new();
         for report in reports {
@@ -267,26 +277,36 @@ impl<'a> Searcher<'a> {
             let id = vulnerability.map_or("", |vulnerability| &vulnerability.id);
             let severity = vulnerability.map(|vulnerability| vulnerability.severity);
             // A package is listed again if another tool rates it worse. Worse severities sort first.
-            let is_listed = matches.iter().any(|listed| {
+            let listed = matches.iter_mut().find(|listed| {
                 (listed.id == id || !wanted.has_several_ids)
                     && (listed.package.as_str(), listed.version.as_str()) == (&package.name, &package.version)
                     && listed.severity <= severity
             });
-            if is_listed {
-                continue;
-            }
-            matches.push(ReportMatch {
-                id: id.to_owned(),
-                package: package.name.to_string(),
-                version: package.version.to_string(),
-                severity,
-                fixed: vulnerability.map_or("", |vulnerability| &vulnerability.fixed).to_owned(),
-                time: rfc3339(report.time_ms),
-                is_undated: report.is_undated,
-                signers: report.signers.clone(),
-            });
-            if matches.len() == MATCHES_MAX {
+            let platforms =
+                report.platforms.iter().filter_map(|at| platform_name(image.platforms[*at].platform.as_ref()));
+            if let Some(listed) = listed {
+                listed.platforms.extend(platforms);
+            } else if matches.len() < MATCHES_MAX {
+                matches.push(ReportMatch {
+                    id: id.to_owned(),
+                    package: package.name.to_string(),
+                    version: package.version.to_string(),
+                    platforms: platforms.collect(),
+                    severity,
+                    fixed: vulnerability.map_or("", |vulnerability| &vulnerability.fixed).to_owned(),
+                    time: rfc3339(report.time_ms),
+                    is_undated: report.is_undated,
+                    signers: report.signers.clone(),
+                });
+            } else if reports.len() == 1 {
                 break;
+            }
+        }
+        for found in &mut matches {
+            found.platforms.sort();
+            found.platforms.dedup();
+            if found.platforms.len() == image.platforms.len() {
+                found.platforms = Vec::new();
             }
         }
         matches

@@ -33,10 +33,15 @@ pub(super) enum BaseMatch<'a> {
 /// The images that a search for a base means.
 pub(super) struct WantedBases<'a> {
     name: &'a ImageName,
-    /// Their platforms, by their last layers.
-    by_last_layer: HashMap<u64, Vec<(&'a ImageKey, &'a IndexedPlatform)>>,
+    /// Their platforms by their last layers, and those of the images whose annotations name them.
+    by_last_layer: HashMap<u64, Vec<(&'a IndexedPlatform, BaseMatch<'a>)>>,
     /// The digests of their manifests.
     digests: HashSet<Digest>,
+    /// The layers that are whole images, such as those of `alpine`. `None` if the search is for a stored digest, whose layers
+    /// decide for every image.
+    roots: Option<HashSet<u64>>,
+    /// For those that have several layers: the fewest, by their first layer.
+    fewest_layers: HashMap<u64, usize>,
     /// Whether one of them may not be indexed.
     is_partial: bool,
 }
@@ -52,10 +57,16 @@ impl IndexedPlatform {
 }
 
 impl IndexedImage {
-    /// Its platform that `image` is built on, if any.
-    fn platform_below(&self, image: &Self) -> Option<&IndexedPlatform> {
-        let are_images = self.artifact == Artifact::Image && image.artifact == Artifact::Image;
-        self.platforms.iter().find(|base| are_images && image.platforms.iter().any(|own| own.is_built_on(base)))
+    fn is_built_on(&self, base: &Self) -> bool {
+        self.artifact == Artifact::Image
+            && self.platforms.iter().any(|own| base.platforms.iter().any(|theirs| own.is_built_on(theirs)))
+    }
+
+    /// The tag by which its annotations name a base in the repository of `base`.
+    fn named_tag(&self, base: &ImageKey) -> Option<Tag> {
+        let repository = base.repository.as_ref()?;
+        let mut names = self.named_bases.iter().filter_map(|named| named.name.parse::<ImageName>().ok());
+        names.find(|name| is_same_path(repository.as_str(), name.path_without_host()))?.tag
     }
 }
 
@@ -79,12 +90,24 @@ impl<'a> WantedBases<'a> {
         for own in seen.parts() {
             for layer in own.layers.iter().rev().chain(own.uncompressed_layers.iter().rev()) {
                 let mut bases = self.by_last_layer.get(layer).into_iter().flatten();
-                if let Some((key, platform)) = bases.find(|(_, base)| own.is_built_on(base)) {
-                    return Some(BaseMatch::Stored { key, platform, tag: self.name.tag.clone() });
+                let Some((_, base)) = bases.find(|(platform, _)| own.is_built_on(platform)) else { continue };
+                let mut base = base.clone();
+                if let BaseMatch::Stored { key, tag: tag @ None, .. } = &mut base {
+                    *tag = seen.image.named_tag(key);
                 }
+                return Some(base);
             }
         }
         seen.image.named_bases.iter().find(|named| self.is_named(named)).cloned().map(BaseMatch::Named)
+    }
+
+    /// Whether any image here has the name, or names it as its base.
+    pub(super) fn is_known(&self) -> bool {
+        !self.by_last_layer.is_empty()
+    }
+
+    fn is_repository(&self, repository: &RepositoryName) -> bool {
+        is_same_path(repository.as_str(), self.name.path_without_host())
     }
 
     fn is_named(&self, named: &NamedBase) -> bool {
@@ -105,9 +128,25 @@ impl<'a> WantedBases<'a> {
         if self.is_partial {
             return Some(Gap::new(GapKind::NotIndexed, "the bases are not all indexed yet"));
         }
-        let reason = || format!("it does not name its base, and no layers of {} are stored here", self.name);
-        (self.by_last_layer.is_empty() && seen.image.named_bases.is_empty())
-            .then(|| Gap::new(GapKind::NoReport, reason()))
+        // The name may have had images that are not stored here, so only layers with another known origin rule it out.
+        let roots = self.roots.as_ref()?;
+        let has_other_origin = |own: &IndexedPlatform| {
+            let firsts = || own.layers.first().into_iter().chain(own.uncompressed_layers.first());
+            let may_contain_base =
+                |first: &u64| self.fewest_layers.get(first).is_some_and(|fewest| own.layers.len() > *fewest);
+            let has_root = own.layers.len() <= 1 || firsts().any(|first| roots.contains(first));
+            has_root && (!seen.image.named_bases.is_empty() || !firsts().any(may_contain_base))
+        };
+        if seen.parts().all(has_other_origin) {
+            return None;
+        }
+        Some(Gap::new(GapKind::NoReport, "its layers may come from an image that had this name"))
+    }
+
+    fn add(&mut self, platform: &'a IndexedPlatform, base: &BaseMatch<'a>) {
+        for layer in platform.layers.last().into_iter().chain(platform.uncompressed_layers.last()) {
+            self.by_last_layer.entry(*layer).or_default().push((platform, base.clone()));
+        }
     }
 }
 
@@ -128,12 +167,17 @@ impl<'a> Searcher<'a> {
     }
 
     pub(super) fn wanted_bases(&self, name: &'a ImageName) -> Result<WantedBases<'a>, StorageError> {
-        let path = name.path_without_host();
-        let is_wanted = |repository: &RepositoryName| is_same_path(repository.as_str(), path);
-        let mut wanted =
-            WantedBases { name, by_last_layer: HashMap::new(), digests: HashSet::new(), is_partial: self.is_partial() };
+        let mut wanted = WantedBases {
+            name,
+            by_last_layer: HashMap::new(),
+            digests: HashSet::new(),
+            roots: None,
+            fewest_layers: HashMap::new(),
+            is_partial: self.is_partial(),
+        };
+        let mut lacks_platform = false;
         for (key, image) in &self.contents.images {
-            if !key.repository.as_ref().is_some_and(is_wanted) {
+            if !key.repository.as_ref().is_some_and(|repository| wanted.is_repository(repository)) {
                 continue;
             }
             let Some(repository) = self.pullable(key, image)? else { continue };
@@ -148,40 +192,85 @@ impl<'a> Searcher<'a> {
             }
             wanted.digests.extend(digests);
             for platform in &image.platforms {
-                for layer in platform.layers.last().into_iter().chain(platform.uncompressed_layers.last()) {
-                    wanted.by_last_layer.entry(*layer).or_default().push((key, platform));
+                lacks_platform |= !platform.is_stored;
+                wanted.add(platform, &BaseMatch::Stored { key, platform, tag: name.tag.clone() });
+                let layers = platform.layers.len();
+                for first in platform.layers.first().into_iter().chain(platform.uncompressed_layers.first()) {
+                    if layers > 1 {
+                        let fewest = wanted.fewest_layers.entry(*first).or_insert(layers);
+                        *fewest = layers.min(*fewest);
+                    }
                 }
             }
         }
+        if name.digest.is_none() || lacks_platform || wanted.by_last_layer.is_empty() {
+            self.add_unstored(&mut wanted)?;
+        }
         for bases in wanted.by_last_layer.values_mut() {
-            bases.sort_by_key(|(key, platform)| (Reverse(platform.steps), &key.repository, key.digest));
+            bases.sort_by_key(|(platform, base)| match base {
+                BaseMatch::Stored { key, .. } => (false, Reverse(platform.steps), key.repository.as_ref(), key.digest),
+                BaseMatch::Named(_) => (true, Reverse(platform.steps), None, platform.digest),
+            });
         }
         Ok(wanted)
     }
 
+    /// Adds what tells about wanted bases that are not stored here: the images that name them, and the roots.
+    fn add_unstored(&self, wanted: &mut WantedBases<'a>) -> Result<(), StorageError> {
+        let mut roots = HashSet::new();
+        for (key, image) in self.contents.images.iter().filter(|(_, image)| image.artifact == Artifact::Image) {
+            let is_unstored = |named: &&NamedBase| !named.digest.is_some_and(|digest| wanted.digests.contains(&digest));
+            let named = image.named_bases.iter().filter(is_unstored).find(|named| wanted.is_named(named));
+            // After a restore or at a replica, the history does not say that another image of the repository once had the tag.
+            let is_relative =
+                wanted.name.digest.is_none() && key.repository.as_ref().is_some_and(|name| wanted.is_repository(name));
+            let has_root = !is_relative && image.platforms.iter().any(|platform| platform.layers.len() == 1);
+            if (named.is_none() && !has_root) || self.pullable(key, image)?.is_none() {
+                continue;
+            }
+            for platform in &image.platforms {
+                if let Some(named) = named {
+                    wanted.add(platform, &BaseMatch::Named(named.clone()));
+                } else if platform.layers.len() == 1 {
+                    roots.extend(platform.layers.iter().chain(&platform.uncompressed_layers));
+                }
+            }
+        }
+        wanted.roots = Some(roots);
+        Ok(())
+    }
+
     /// The base of an image, and whether the index has images that may be built on it.
-    pub(super) fn lineage(&self, key: &ImageKey) -> Result<Option<(Lineage, bool)>, StorageError> {
+    pub(super) fn lineage(
+        &self,
+        key: &ImageKey,
+        image: &IndexedImage,
+    ) -> Result<Option<(Lineage, bool)>, StorageError> {
         let mut lineage = Lineage { is_partial: self.is_partial(), ..Lineage::default() };
-        let image = self.examiner.read_manifests(key)?;
-        if image.artifact != Artifact::Image || self.is_withheld(key, &image)? {
+        if image.artifact != Artifact::Image || self.is_withheld(key, image)? {
             return Ok(None);
         }
-        lineage.base = self.base_of(&image)?.map(|base| self.describe_base(&base)).transpose()?;
+        let mut bases = Vec::new();
+        for own in image.platforms.iter().filter(|own| own.is_stored) {
+            bases.extend(self.base_of(image, own)?.map(|base| self.describe_base(&base)).transpose()?);
+        }
+        // If the platforms differ, the one on an old base matters.
+        lineage.base = bases.into_iter().min_by_key(|base| base.moved_tags.is_empty());
         let is_own = |digest: Digest| digest == key.digest || image.platforms.iter().any(|part| part.digest == digest);
         let is_base = self.contents.images.values().any(|other| {
-            image.platform_below(other).is_some()
-                || other.named_bases.iter().any(|named| named.digest.is_some_and(is_own))
+            other.is_built_on(image) || other.named_bases.iter().any(|named| named.digest.is_some_and(is_own))
         });
         Ok(Some((lineage, is_base)))
     }
 
-    /// The base that the annotations name, or else the one with the most layers.
-    fn base_of(&self, image: &IndexedImage) -> Result<Option<BaseMatch<'a>>, StorageError> {
+    /// The base of one platform: the one that the annotations name, or else the one with the most layers.
+    fn base_of(&self, image: &IndexedImage, own: &IndexedPlatform) -> Result<Option<BaseMatch<'a>>, StorageError> {
         let named = image.named_bases.first();
         let name = named.and_then(|named| named.name.parse::<ImageName>().ok());
         let mut best = None;
         for (key, base) in &self.contents.images {
-            let Some(platform) = base.platform_below(image) else { continue };
+            let below = base.platforms.iter().find(|platform| own.is_built_on(platform));
+            let (Some(platform), Artifact::Image) = (below, base.artifact) else { continue };
             let Some(repository) = self.pullable(key, base)? else { continue };
             let has_name =
                 name.as_ref().is_some_and(|name| is_same_path(repository.as_str(), name.path_without_host()));
@@ -196,8 +285,7 @@ impl<'a> Searcher<'a> {
             let rank =
                 (has_digest, platform.layers.len(), platform.steps, has_name, is_tagged, Reverse(base.stored_ms));
             if best.as_ref().is_none_or(|(best_rank, _)| rank > *best_rank) {
-                let tag = name.as_ref().filter(|_| has_name).and_then(|name| name.tag.clone());
-                best = Some((rank, BaseMatch::Stored { key, platform, tag }));
+                best = Some((rank, BaseMatch::Stored { key, platform, tag: image.named_tag(key) }));
             }
         }
         Ok(best.map(|(_, base)| base).or_else(|| named.cloned().map(BaseMatch::Named)))
@@ -240,7 +328,8 @@ impl<'a> Searcher<'a> {
         if let (Ok(image), Some(digest)) = (ImageReference::parse(&named.name), named.digest)
             && let Ok(settings) = documents.settings(self.examiner.registry())
             && let Some(repository) = documents.image_rules(&settings).repository_of(&image.registry, &image.repository)
-            && let Some(tag) = image.tag.filter(|_| self.view.sees(&repository))
+            && let Some(tag) = image.tag
+            && self.view.sees(&repository)
             && self.has_moved(&repository, &tag, digest)?
         {
             moved_tags.push(tag.to_string());

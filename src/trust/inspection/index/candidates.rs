@@ -3,11 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use flotilla_raft::second_site::FollowRole;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
 use super::image::ImageKey;
 use crate::documents::access::Permission;
+use crate::http::freshness::Freshness;
 use crate::registry::image::Platform;
 use crate::registry::view::{View, is_in_path};
 use crate::trust::inspection::{Examiner, ImageWithTags, ImagesByTags};
@@ -15,12 +17,16 @@ use crate::trust::inspection::{Examiner, ImageWithTags, ImagesByTags};
 /// The most tagged images of one search.
 const TAGGED_MAX: usize = 250_000;
 
+/// A replica counts as behind if a change has waited this long, in milliseconds.
+const BEHIND_AFTER_MS: u64 = 60_000;
+
 /// Which images to search.
-#[derive(Default)]
 pub(crate) struct SearchScope {
+    pub(crate) freshness: Freshness,
     /// Only the repositories in this path. The empty path also has the images of other registries.
     pub(crate) path: String,
-    pub(crate) in_use: ImagesInUse,
+    /// `None` if the client may know of nothing that runs, or if no cluster is set up.
+    pub(crate) in_use: Option<ImagesInUse>,
     /// Leaves out what does not run. An auditor then also gets the images that it may not pull.
     pub(crate) is_only_running: bool,
 }
@@ -67,6 +73,10 @@ pub(super) struct Candidates {
     pub(super) all: Vec<Candidate>,
     /// Why there may be more.
     pub(super) warnings: Vec<String>,
+    /// Whether it is worth saying how many of them run.
+    pub(super) tells_running: bool,
+    /// Whether nothing is known about what runs.
+    pub(super) is_only_tagged: bool,
 }
 
 impl Candidate {
@@ -86,8 +96,17 @@ impl Candidate {
 
 impl Candidates {
     pub(super) fn read(examiner: &Examiner, view: &View, scope: SearchScope) -> Result<Self, StorageError> {
-        let SearchScope { path, in_use: ImagesInUse { mut images, warnings }, is_only_running } = scope;
-        let mut candidates = Self { all: Vec::new(), warnings };
+        let SearchScope { freshness, path, in_use, is_only_running } = scope;
+        let tells_running = in_use.is_some() && !is_only_running;
+        let is_only_tagged = in_use.is_none();
+        let ImagesInUse { mut images, mut warnings } = in_use.unwrap_or_default();
+        if freshness == Freshness::Stale {
+            warnings.push("this node has no quorum, so it may lack recent images and scans".to_owned());
+        }
+        if is_behind_primary(examiner)? {
+            warnings.push("this site is behind its primary, so it may lack recent images and scans".to_owned());
+        }
+        let mut candidates = Self { all: Vec::new(), warnings, tells_running, is_only_tagged };
         images.retain(|used| used.repository.as_ref().map_or(path.is_empty(), |name| is_in_path(name, &path)));
         if !is_only_running || !view.client().may(Permission::Audit, None) {
             let before = images.len();
@@ -147,4 +166,24 @@ impl Candidates {
         }
         Ok(())
     }
+}
+
+/// Whether this site copies images from another one, and is not up to date with it.
+fn is_behind_primary(examiner: &Examiner) -> Result<bool, StorageError> {
+    let now_ms = examiner.shared.consensus.now_ms();
+    for record in examiner.registry().follows()? {
+        let is_behind = match record.role {
+            FollowRole::Following => {
+                let lag = examiner.registry().follow_lag(&record.name)?;
+                let has_waited = lag.waiting_since_ms > 0 && lag.waiting_since_ms + BEHIND_AFTER_MS < now_ms;
+                record.position.is_none() || lag.error.is_some() || has_waited
+            }
+            FollowRole::Stopped(_) | FollowRole::Superseded { .. } => true,
+            FollowRole::HandingOver | FollowRole::Leading | FollowRole::Joining(_) | FollowRole::Released => false,
+        };
+        if is_behind {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

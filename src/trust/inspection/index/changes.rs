@@ -26,8 +26,8 @@ pub(super) struct Touched {
     pub(super) floor: u64,
     /// The last revision at which each manifest, or something attached to it, has changed.
     manifests: HashMap<u64, u64>,
-    /// The images that have got or lost a tag.
-    pub(super) retagged: Vec<ImageKey>,
+    /// The images that have arrived, or have got or lost a tag.
+    pub(super) images: Vec<ImageKey>,
 }
 
 impl Touched {
@@ -41,7 +41,7 @@ impl Touched {
             is_other_history: revision > applied || (revision > 0 && !has_history(registry, since)?),
             floor: trust_revision(registry)?,
             manifests: HashMap::new(),
-            retagged: Vec::new(),
+            images: Vec::new(),
         };
         // A new index has nothing that could be outdated, and finds the images by a sweep.
         let changes =
@@ -66,13 +66,16 @@ impl Touched {
             Changed::TagPut | Changed::TagDelete => {
                 manifests.extend(change.tag.and_then(|tag| tag.companion_of()));
                 for digest in change.digest.into_iter().chain(change.previous) {
-                    self.retagged.push(ImageKey { repository: Some(change.repository.clone()), digest });
+                    self.images.push(ImageKey { repository: Some(change.repository.clone()), digest });
                 }
             }
             Changed::ManifestPut | Changed::ManifestDelete => {
                 let Some(digest) = change.digest else { return Ok(()) };
                 manifests.push(digest);
                 if let Some(record) = registry.manifest(&change.repository, &digest)? {
+                    if record.subject.is_none() && !change.repository.holds_scans() {
+                        self.images.push(ImageKey { repository: Some(change.repository), digest });
+                    }
                     manifests.extend(record.subject.into_iter().chain(record.manifests).chain(record.either));
                 }
             }

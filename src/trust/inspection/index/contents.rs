@@ -49,7 +49,7 @@ impl IndexContents {
     /// Takes note of changes. Returns whether images may have been missed, which only a new sweep can find.
     pub(super) fn follow(&mut self, mut touched: Touched) -> bool {
         let mut has_missed = touched.has_gap;
-        for key in std::mem::take(&mut touched.retagged) {
+        for key in std::mem::take(&mut touched.images) {
             if self.changed.len() < CHANGED_MAX {
                 self.changed.insert(key);
             } else {
@@ -117,6 +117,9 @@ impl IndexContents {
         }
         self.drop_unused_rows();
         let goal_bytes = bytes_max / 10 * 9;
+        if self.bytes() > goal_bytes && !self.is_full() {
+            tracing::warn!("the index of images is full, so searches leave out some images: raise `index_memory`");
+        }
         while self.bytes() > goal_bytes && !self.images.is_empty() {
             let mut ranked = Vec::from_iter(self.images.iter().map(|(key, image)| {
                 let hours = now_ms.saturating_sub(image.stored_ms.unwrap_or(now_ms)) / HOUR_MS;

@@ -29,6 +29,8 @@ pub(crate) struct ImageFindings<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct IndexedFinding<'a> {
     pub(crate) vulnerability: &'a VulnerabilityRow,
+    /// A small number that stands for the `vulnerability`.
+    pub(crate) vulnerability_number: usize,
     pub(crate) package: &'a PackageRow,
     pub(crate) is_verified: bool,
 }
@@ -40,7 +42,8 @@ impl<'a> ImageFindings<'a> {
     pub(crate) fn matching(&self, filter: &FindingFilter) -> impl Iterator<Item = IndexedFinding<'a>> {
         (&self.all & &filter.0).into_iter().map(|number| {
             let (vulnerability, package) = self.rows.finding(number);
-            IndexedFinding { vulnerability, package, is_verified: !self.claims.contains(number) }
+            let vulnerability_number = self.rows.vulnerability_number(number);
+            IndexedFinding { vulnerability, vulnerability_number, package, is_verified: !self.claims.contains(number) }
         })
     }
 
@@ -92,7 +95,7 @@ impl<'a> Searcher<'a> {
             };
             match self.see(candidate)? {
                 Err(gap) => found.gap = Some(gap),
-                Ok(seen) if seen.needs_no_reports() => continue,
+                Ok(seen) if seen.needs_no_reports() && !candidate.runs() => continue,
                 Ok(seen) => {
                     // The verified reports come first.
                     for report in &seen.reports {

@@ -39,7 +39,7 @@ pub(super) struct IndexedImage {
     /// The bases that its annotations name.
     pub(super) named_bases: Vec<NamedBase>,
     pub(super) commits: Vec<IndexedCommit>,
-    /// `None` if it only had a tag once. Then it can still be the base of other images.
+    /// `None` if it has no tag and does not run. Then it can still be the base of other images.
     pub(super) reports: Option<Vec<IndexedReport>>,
     /// Why platforms or layers may be missing.
     pub(super) unread_manifests: Option<String>,

@@ -4,7 +4,7 @@
 //! image that the index lacks is still counted, as one that could not be judged.
 //!
 //! The [`worker`] is the only writer. It follows the [`changes`], [reads](reading) each [`image`] into the [`contents`], and saves them in a
-//! [`file`]. A [`searcher`] joins them with the [`candidates`] of one client, and gives an [`answer`] to a [`question`].
+//! [file](IndexFile). A [`searcher`] joins them with the [`candidates`] of one client, and gives an [`answer`] to a [`question`].
 
 mod answer;
 mod asking;
@@ -21,8 +21,7 @@ mod rows;
 mod searcher;
 mod worker;
 
-use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_storage::{BlobStore, Digest, StorageError};
@@ -30,7 +29,7 @@ use indexmap::IndexMap;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::{Examiner, Inspector, READ_TIMEOUT};
 use crate::http::error::HttpError;
@@ -42,6 +41,7 @@ use candidates::Candidates;
 pub(crate) use candidates::{ImagesInUse, SearchScope, UsedImage};
 use changes::Touched;
 use contents::IndexContents;
+pub(crate) use file::IndexFile;
 pub(crate) use findings::{FindingFilter, ImageFindings, IndexedFinding};
 use image::ImageKey;
 pub(crate) use question::{CommitQuestion, Question};
@@ -53,7 +53,8 @@ const LINEAGE_WAIT: Duration = Duration::from_secs(1);
 /// A search only waits for tagged images if it lacks at most this many. It always waits for those that run.
 const FEW_MAX: usize = 200;
 
-/// The most images that searches can wait for at a time.
+/// The most searches that wait at a time, each with its candidates in memory, and the most images that they wait for.
+const WAITING_MAX: usize = 16;
 const ASKED_MAX: usize = 50_000;
 
 /// The index of one node. Cheap to clone.
@@ -66,14 +67,12 @@ struct IndexInner {
     store: BlobStore,
     /// Tells how busy the node is.
     requests: RequestMetrics,
-    path: PathBuf,
     memory_max_bytes: usize,
     min_free_bytes: u64,
-    contents: OnceLock<RwLock<IndexContents>>,
-    /// Held while the file is written.
-    saving: Mutex<()>,
+    file: IndexFile,
     asked: Mutex<AskedImages>,
     memory_bytes: Gauge,
+    waiting: Semaphore,
     wake: Notify,
     /// The last [ticket](AskedImages::ticket) that the worker has served.
     served: watch::Sender<u64>,
@@ -89,18 +88,23 @@ struct AskedImages {
 }
 
 impl ImageIndex {
-    pub(crate) fn new(inspector: Inspector, store: BlobStore, requests: RequestMetrics, config: &Config) -> Self {
+    pub(crate) fn new(
+        file: IndexFile,
+        inspector: Inspector,
+        store: BlobStore,
+        requests: RequestMetrics,
+        config: &Config,
+    ) -> Self {
         Self(Arc::new(IndexInner {
             inspector,
             store,
             requests,
-            path: config.data_dir.join(file::NAME),
             memory_max_bytes: usize::try_from(config.index_memory.as_u64()).unwrap_or(usize::MAX),
             min_free_bytes: config.min_free.as_u64(),
-            contents: OnceLock::new(),
-            saving: Mutex::default(),
+            file,
             asked: Mutex::default(),
             memory_bytes: Gauge::default(),
+            waiting: Semaphore::new(WAITING_MAX),
             wake: Notify::new(),
             served: watch::Sender::new(0),
         }))
@@ -111,7 +115,7 @@ impl ImageIndex {
         registry.register_with_unit("index_memory", help, Unit::Bytes, self.0.memory_bytes.clone());
     }
 
-    /// Runs `work` on a blocking thread, with the images in `scope` that the client may see. Waits up to `wait` for those
+    /// Runs `work`, which must read no file, on a blocking thread, with the images in `scope` that the client may see. Waits up to `wait` for those
     /// that are not indexed yet.
     ///
     /// # Errors
@@ -149,7 +153,11 @@ impl ImageIndex {
     ) -> Result<Option<(Lineage, bool)>, HttpError> {
         self.wait_for(Vec::new(), LINEAGE_WAIT).await;
         let key = ImageKey { repository: Some(repository.name().clone()), digest };
-        self.with_searcher(view, Candidates::default(), move |searcher| Ok(searcher.lineage(&key)?)).await
+        // This may wait for files, so it must not hold the lock of the contents.
+        let read =
+            self.0.inspector.examine(view, READ_TIMEOUT, move |examiner| Ok((examiner.read_manifests(&key)?, key)));
+        let (image, key) = read.await?;
+        self.with_searcher(view, Candidates::default(), move |searcher| Ok(searcher.lineage(&key, &image)?)).await
     }
 
     async fn with_searcher<T: Send + 'static>(
@@ -167,14 +175,9 @@ impl ImageIndex {
         searched.await
     }
 
-    /// What the index has. The first call reads the file, so this must only be called on a blocking thread.
+    /// Waits until the file has been read, so this must only be called on a blocking thread.
     fn contents(&self) -> &RwLock<IndexContents> {
-        self.0.contents.get_or_init(|| {
-            let mut contents = file::load(&self.0.path);
-            // The node may have more memory for the index than before.
-            contents.readmit();
-            RwLock::new(contents)
-        })
+        self.0.file.contents()
     }
 
     /// The candidates that are worth waiting for, each with whether it runs.
@@ -215,7 +218,8 @@ impl ImageIndex {
             asked.ticket
         };
         self.0.wake.notify_one();
-        // After the limit, the answer names the images that are still missing.
+        // Without a place, or after the limit, the answer names the images that are still missing.
+        let Ok(_place) = self.0.waiting.try_acquire() else { return };
         let _ = tokio::time::timeout(limit, self.0.served.subscribe().wait_for(|served| *served >= ticket)).await;
     }
 }

@@ -16,6 +16,9 @@ const TEXT_MAX: usize = 300;
 /// The fewest digits of a commit, as Git abbreviates it.
 const COMMIT_DIGITS_MIN: usize = 7;
 
+/// This many digits without `sha256:` are a digest, and fewer are a commit.
+const LAYER_DIGITS: usize = 64;
+
 /// How the ids of common advisories begin. Other ids are found, too, but they may be the names of packages.
 const ADVISORIES: [&str; 16] = [
     "CVE-",
@@ -91,8 +94,36 @@ impl Question {
         }
     }
 
-    /// Reads a text that names a vulnerability or a package.
+    /// Reads a text that names any of these, by its form.
     pub(crate) fn guess(text: &str) -> Result<Self, String> {
+        let text = bare(text);
+        let question = Self::of_reports(text)?;
+        if !matches!(question, Self::Package(_)) {
+            return Ok(question);
+        }
+        let has_digit = text.contains(|letter: char| letter.is_ascii_digit());
+        if text.starts_with("sha256:") || text.starts_with("sha512:") || (is_commit(text) && text.len() >= LAYER_DIGITS)
+        {
+            return Self::layer(text);
+        }
+        if let Some(commit) = CommitQuestion::parse(text).filter(|_| has_digit) {
+            return Ok(Self::Commit(commit));
+        }
+        // The packages of Maven have a colon, too.
+        let Ok(Self::Base(name)) = Self::base(text) else { return Ok(question) };
+        let has_host_or_path = name.path.contains('/');
+        match name.tag.as_ref().map(|tag| tag.as_str()) {
+            None if name.digest.is_none() || !text.contains("@sha") => Ok(question),
+            Some(tag) if !has_host_or_path && tag != "latest" && !is_version(tag) && name.digest.is_none() => {
+                let ambiguous = "this may be a package or a base image: say which, with --package or --base";
+                if name.path.contains('.') { Ok(question) } else { Err(ambiguous.to_owned()) }
+            }
+            _ => Ok(Self::Base(name)),
+        }
+    }
+
+    /// Reads a text that names a vulnerability or a package.
+    pub(crate) fn of_reports(text: &str) -> Result<Self, String> {
         let upper = bare(text).to_uppercase();
         let has_digit = upper.contains(|letter: char| letter.is_ascii_digit());
         // As a package, a mistyped id would match nothing, and so make every image look clean.
@@ -103,9 +134,17 @@ impl Question {
         if id.starts_with("GHSA-") || (has_digit && ADVISORIES.iter().any(|prefix| id.starts_with(prefix))) {
             return Ok(Self::Vulnerability(id));
         }
-        let has_number = id.split('-').skip(1).any(|part| part.starts_with(|first: char| first.is_ascii_digit()));
+        let before_colon = id.split(':').next().unwrap_or_default();
+        let has_number =
+            before_colon.split('-').skip(1).any(|part| part.starts_with(|first: char| first.is_ascii_digit()));
         let package = PackageQuestion::parse(&id)?;
-        Ok(if has_number { Self::Either(package) } else { Self::Package(package) })
+        // In an id, a colon does not begin a version.
+        let is_id = has_number && !id.ends_with(".JAR");
+        Ok(if is_id {
+            Self::Either(PackageQuestion { name: id.to_lowercase(), version: String::new() })
+        } else {
+            Self::Package(package)
+        })
     }
 
     /// # Errors
@@ -114,7 +153,7 @@ impl Question {
         name::vulnerability(text).map(Self::Vulnerability)
     }
 
-    /// Reads `NAME`, `NAME@VERSION` or `NAME VERSION`.
+    /// Reads `NAME`, or `NAME@VERSION`, also with a space or a colon.
     pub(crate) fn package(text: &str) -> Result<Self, String> {
         PackageQuestion::parse(text).map(Self::Package)
     }
@@ -174,6 +213,7 @@ impl fmt::Display for Question {
         match self {
             Self::Severity(Severity::Critical) => out.write_str("critical findings"),
             Self::Severity(severity) => write!(out, "{severity} or worse findings"),
+            Self::Package(package) => write!(out, "the package {package}"),
             Self::Commit(commit) => write!(out, "the commit {}", commit.0),
             Self::Layer(digest) => write!(out, "the layer {digest}"),
             Self::Base(name) => write!(out, "the base {name}"),
@@ -186,25 +226,31 @@ impl PackageQuestion {
     fn parse(text: &str) -> Result<Self, String> {
         let text = bare(text).to_lowercase().replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-");
         // The names of npm's packages can begin with this sign.
-        let text = text.trim_end_matches(['@', ' ']);
+        let text = text.trim_end_matches(['@', ' ']).trim_end_matches(".jar");
         let at_sign = text.rsplit_once('@').filter(|(name, _)| !name.is_empty());
-        let is_version = |word: &str| word.trim_start_matches('v').starts_with(|first: char| first.is_ascii_digit());
-        let at_space = text.rsplit_once(' ').filter(|(_, last)| is_version(last));
-        let (name, version) = at_sign.or(at_space).unwrap_or((text, ""));
+        let at_separator = text.rsplit_once([' ', ':']).filter(|(_, last)| is_version(last));
+        let (name, version) = at_sign.or(at_separator).unwrap_or((text, ""));
         let name = name.trim();
         if name.is_empty()
             || text.len() > TEXT_MAX
             || name.starts_with("pkg:")
             || text.contains(['*', '=', ',', '<', '>'])
+            || version.starts_with(['^', '~'])
+            || version.ends_with(".x")
         {
-            return Err("expected a part of a package's name, such as openssl, or NAME@VERSION".to_owned());
+            return Err(
+                "expected a part of a package's name, such as openssl, or NAME@VERSION with the beginning of a version"
+                    .to_owned(),
+            );
         }
         Ok(Self { name: name.to_owned(), version: version.trim().to_owned() })
     }
 
     pub(super) fn matches(&self, row: &PackageRow) -> bool {
         if !contains(&row.name, &self.name) && !contains(&row.source, &self.name) {
-            return false;
+            // The name of a file has the version after a dash.
+            let is_file_name = self.version.is_empty() && self.name.contains('.') && self.name.contains('-');
+            return is_file_name && contains(&format!("{}-{}", row.name, row.version), &self.name);
         }
         let version = row.version.to_lowercase();
         // Distributions write an epoch before the version, and Go a letter.
@@ -218,6 +264,10 @@ impl fmt::Display for PackageQuestion {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.version.is_empty() { out.write_str(&self.name) } else { write!(out, "{}@{}", self.name, self.version) }
     }
+}
+
+fn is_version(word: &str) -> bool {
+    word.trim_start_matches('v').starts_with(|first: char| first.is_ascii_digit())
 }
 
 fn contains(text: &str, lower_case: &str) -> bool {
@@ -263,7 +313,17 @@ mod tests {
             source: source.into(),
         });
         let found = |text| rows.iter().filter(|row| PackageQuestion::parse(text).unwrap().matches(row)).count();
-        for text in ["OpenSSL", "ssl@3.5", "ssl v3.5", "ssl@1:3", "@babel/core", "@babel/core@7", " 'libssl3' "] {
+        for text in [
+            "OpenSSL",
+            "ssl@3.5",
+            "ssl v3.5",
+            "ssl@1:3",
+            "libssl3:3.5",
+            "core-7.0.0.jar",
+            "@babel/core",
+            "@babel/core@7",
+            " 'libssl3' ",
+        ] {
             assert_eq!(found(text), 1, "{text}");
         }
         for text in ["ssl@3.4", "ssl 5", "zlib"] {
@@ -289,10 +349,31 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_may_be_an_id_or_a_package_is_searched_as_both() {
-        let kinds = ["CVE-2026-1234", "cve-tools", "log4j-core", "go-api", "gcc-12-base", "log4j 2.14"]
-            .map(|text| Question::guess(text).unwrap().parameter().0);
-        assert_eq!(kinds, ["cve", "package", "package", "package", "text", "package"]);
+    fn a_text_is_read_by_its_form() {
+        for (parameter, texts) in [
+            ("cve", &["CVE-2026-1234", "SUSE-SU-2024:1234-1"][..]),
+            (
+                "package",
+                &[
+                    "cve-tools",
+                    "log4j-core",
+                    "go-api",
+                    "log4j 2.14",
+                    "org.example:library",
+                    "golang.org/x/net",
+                    "deadbeef",
+                ],
+            ),
+            ("text", &["gcc-12-base"]),
+            ("commit", &["4f2a9c1", "d313ac84db17"]),
+            ("layer", &["sha256:d313ac84db17"]),
+            ("base", &["debian:12", "alpine:latest", "library/debian:bookworm", "debian@sha256:d313ac84db17"]),
+        ] {
+            for text in texts {
+                assert_eq!(Question::guess(text).unwrap().parameter().0, parameter, "{text}");
+            }
+        }
+        assert!(Question::guess("debian:bookworm").is_err());
     }
 
     #[test]
@@ -301,7 +382,9 @@ mod tests {
             assert!(Question::vulnerability(id).is_err() && Question::guess(id).is_err(), "{id}");
         }
         assert!(["2026-1234", "log4j"].iter().all(|id| Question::vulnerability(id).is_err()));
-        assert!(["", "log4j*", "pkg:npm/a", "a==1"].iter().all(|name| Question::package(name).is_err()));
+        assert!(
+            ["", "log4j*", "pkg:npm/a", "a==1", "a@2.x", "a@^2"].iter().all(|name| Question::package(name).is_err())
+        );
         assert!(["", "Debian 12", "debian:"].iter().all(|name| Question::base(name).is_err()));
     }
 

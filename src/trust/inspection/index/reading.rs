@@ -13,7 +13,7 @@ use super::image::{
     ImageInputs, ImageKey, IndexedCommit, IndexedImage, IndexedList, IndexedPlatform, IndexedReport, Origin, compacted,
 };
 use super::rows::Rows;
-use crate::registry::image::ImageGraph;
+use crate::registry::image::{Artifact, ImageGraph};
 use crate::trust::inspection::attached_file::ReportList;
 use crate::trust::inspection::attachments::{Attachments, PlacedFile};
 use crate::trust::inspection::outline::{Outline, PlatformManifest, digest_key};
@@ -87,13 +87,16 @@ impl Examiner {
             let outline = self.outline(repository, &part.digest)?;
             if let Some(outline) = &outline {
                 image.add_outline(outline);
+                if outline.artifact == Artifact::Image {
+                    image.artifact = Artifact::Image;
+                }
             }
             image.platforms.push(IndexedPlatform::new(part, outline.as_deref()));
         }
         if manifests.is_truncated { Err(Unread("it has too many platforms".to_owned())) } else { Ok(()) }
     }
 
-    /// Adds the reports to an image, and their rows to the `contents`. Stops once those need more than `bytes_max`.
+    /// Adds the reports to an image, and their rows to the `contents`. An image whose rows need more than `bytes_max` gets none.
     pub(super) fn read_reports(
         &self,
         key: &ImageKey,
@@ -122,11 +125,10 @@ impl Examiner {
         for placed in &all {
             let mut report = indexed_report(placed, &image.platforms);
             let has_rows = placed.has_current_findings || placed.has_current_packages;
-            if let Some(layer) = placed.file.layer.as_ref().filter(|_| has_rows) {
-                if image.new_row_bytes > bytes_max {
-                    image.unread_reports = Some("its reports are too large for the index".to_owned());
-                    continue;
-                }
+            if let Some(layer) = &placed.file.layer
+                && has_rows
+                && image.new_row_bytes <= bytes_max
+            {
                 match self.tables(&placed.file.repository, layer) {
                     Ok(tables) => {
                         let rows = &mut contents.write().rows;
@@ -140,6 +142,17 @@ impl Examiner {
             if has_rows || report.findings.gap.is_some() || report.packages.gap.is_some() {
                 reports.push(report);
             }
+        }
+        if image.new_row_bytes > bytes_max {
+            image.new_row_bytes = 0;
+            for list in reports.iter_mut().flat_map(|report| [&mut report.findings, &mut report.packages]) {
+                list.rows = RoaringBitmap::new();
+                list.gap = Some("its reports are too large for this node's `index_memory`".to_owned());
+            }
+        }
+        // The worker reads it again by itself.
+        if let Some(reason) = &mut image.unread_reports {
+            reason.truncate(reason.trim_end_matches("; ask again").len());
         }
         reports.sort_by_key(|report| (!report.is_verified(), Reverse(report.time_ms)));
         reports.shrink_to_fit();

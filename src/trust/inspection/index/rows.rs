@@ -114,6 +114,10 @@ impl Rows {
         (&self.vulnerabilities[vulnerability as usize], self.package(package))
     }
 
+    pub(super) fn vulnerability_number(&self, finding: u32) -> usize {
+        self.findings[finding as usize].vulnerability as usize
+    }
+
     pub(super) fn packages_where(&self, is_wanted: impl Fn(&PackageRow) -> bool) -> RoaringBitmap {
         numbers_where(&self.packages, is_wanted)
     }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use flotilla_raft::{DocumentKind, RepositoryName};
-use flotilla_storage::StorageError;
+use flotilla_storage::{Digest, StorageError};
 
 use super::answer::GapKind;
 use super::candidates::{Candidate, Candidates};
@@ -22,7 +22,7 @@ pub(crate) struct Searcher<'a> {
     pub(crate) examiner: &'a Examiner,
     pub(super) view: &'a View,
     pub(super) contents: &'a IndexContents,
-    candidates: &'a Candidates,
+    pub(super) candidates: &'a Candidates,
     pub(super) touched: Touched,
     now_ms: u64,
     is_auditor: bool,
@@ -122,6 +122,15 @@ impl<'a> Searcher<'a> {
             }
         }
         Ok((found, is_complete))
+    }
+
+    /// The kind and the description of an image, as far as the index has them and the client may read them.
+    pub(crate) fn about(&self, repository: &RepositoryName, digest: Digest) -> (Artifact, &'a str) {
+        let key = ImageKey { repository: Some(repository.clone()), digest };
+        match self.contents.images.get(&key) {
+            Some(image) if matches!(self.is_withheld(&key, image), Ok(false)) => (image.artifact, &image.description),
+            image => (image.map(|image| image.artifact).unwrap_or_default(), ""),
+        }
     }
 
     /// What the client may see of a candidate, or why nothing is known about it.

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::changes::{Touched, trust_revision};
 use super::image::{ImageKey, IndexedImage};
-use super::{FEW_MAX, ImageIndex, file};
+use super::{FEW_MAX, ImageIndex};
 use crate::http::error::HttpError;
 use crate::process::blocking::blocking;
 use crate::registry::image::ImageGraph;
@@ -31,11 +31,13 @@ const SLICE_LIMIT: Duration = Duration::from_secs(10 * 60);
 
 /// How often all manifests are compared with the index, and how many are listed at a time.
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
+const SWEEP_EVERY_WHILE_FULL: Duration = Duration::from_secs(10 * 60);
+const FIRST_SWEEP_AFTER: Duration = Duration::from_secs(20);
 const SWEEP_PAGE: usize = 500;
 
 /// When an image that could not be read in full is read again. The delay doubles each time.
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(2);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(10 * 60);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(3 * 60);
 
 /// The index is saved when a crash would lose this much work, and otherwise at this interval.
 const UNSAVED_WORK_MAX: Duration = Duration::from_secs(10);
@@ -49,7 +51,7 @@ struct Worker {
     index: ImageIndex,
     /// `None` between sweeps.
     sweep: Option<Sweep>,
-    swept_at: Instant,
+    next_sweep: Instant,
     retries: HashMap<ImageKey, Retry>,
     /// The retries that are due.
     due: Vec<ImageKey>,
@@ -76,7 +78,7 @@ struct Retry {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
     Nothing,
-    /// It once had a tag, so it may be the base of other images.
+    /// It has no tag, but may be the base of other images.
     Manifests,
     Reports,
 }
@@ -128,14 +130,9 @@ impl ImageIndex {
         let _ = blocking(move || self.save()).await;
     }
 
-    /// Does blocking I/O. Without the file, the next start only takes longer, so a failure is only logged.
+    /// Does blocking I/O.
     fn save(&self) {
-        let Some(contents) = self.0.contents.get() else { return };
-        let _saving = self.0.saving.lock();
-        let spare_bytes = self.0.store.free_bytes().unwrap_or(0).saturating_sub(self.0.min_free_bytes);
-        if let Err(error) = file::save(&self.0.path, &contents.read(), spare_bytes) {
-            tracing::warn!(%error, "cannot save the index of images");
-        }
+        self.0.file.save(self.0.store.free_bytes().unwrap_or(0).saturating_sub(self.0.min_free_bytes));
     }
 }
 
@@ -143,8 +140,8 @@ impl Worker {
     fn new(index: ImageIndex) -> Self {
         Self {
             index,
-            sweep: Some(Sweep::default()),
-            swept_at: Instant::now(),
+            sweep: None,
+            next_sweep: Instant::now() + FIRST_SWEEP_AFTER,
             retries: HashMap::new(),
             due: Vec::new(),
             unsaved_work: Duration::ZERO,
@@ -165,7 +162,9 @@ impl Worker {
             return Ok(false);
         }
         let touched = Touched::since(examiner, position)?;
-        if contents.write().follow(touched) {
+        // A writer that waits for one search would make all later ones wait.
+        let has_news = touched.has_gap || touched.position != position;
+        if has_news && contents.write().follow(touched) {
             self.sweep = Some(Sweep::default());
         }
 
@@ -216,7 +215,7 @@ impl Worker {
         let now = Instant::now();
         let Some(sweep) = &mut self.sweep else {
             self.due.extend(self.retries.iter().filter(|(_, retry)| retry.at <= now).map(|(key, _)| key.clone()));
-            if self.swept_at.elapsed() >= SWEEP_EVERY {
+            if now >= self.next_sweep || self.index.contents().read().needs_sweep {
                 let mut contents = self.index.contents().write();
                 contents.tidy(self.index.0.memory_max_bytes);
                 // No repository lists the images of other registries.
@@ -233,8 +232,9 @@ impl Worker {
         }
         let Some(repository) = &sweep.repository else {
             self.sweep = None;
-            self.swept_at = now;
-            self.index.contents().write().needs_sweep = false;
+            let mut contents = self.index.contents().write();
+            contents.needs_sweep = false;
+            self.next_sweep = now + if contents.is_full() { SWEEP_EVERY_WHILE_FULL } else { SWEEP_EVERY };
             return Ok(true);
         };
         let after = sweep.after.take();
@@ -274,7 +274,7 @@ impl Worker {
         if !is_unchanged {
             let mut image = examiner.read_manifests(key)?;
             if need == Need::Reports {
-                examiner.read_reports(key, &mut image, contents, self.index.0.memory_max_bytes / 2);
+                examiner.read_reports(key, &mut image, contents, self.index.0.memory_max_bytes / 4);
             }
             read = Some(image);
         }
@@ -318,10 +318,19 @@ fn need_by_tags(examiner: &Examiner, key: &ImageKey) -> Result<Need, StorageErro
     if tags.len() == TAGS_MAX {
         return Ok(Need::Reports);
     }
-    for tag in registry.former_tags_of(repository, &key.digest, TAGS_MAX)? {
-        if images.record(&key.digest)?.is_some() && !images.is_attachment_tag(&tag, &key.digest)? {
+    let Some(record) = images.record(&key.digest)?.filter(|record| record.subject.is_none()) else {
+        return Ok(Need::Nothing);
+    };
+    let former_tags = registry.former_tags_of(repository, &key.digest, TAGS_MAX)?;
+    for tag in &former_tags {
+        if !images.is_attachment_tag(tag, &key.digest)? {
             return Ok(Need::Manifests);
         }
+    }
+    // A build can name its base by a digest alone.
+    let is_image = !record.blobs.is_empty() || !record.manifests.is_empty();
+    if is_image && tags.is_empty() && former_tags.is_empty() && !images.is_listed(&key.digest)? {
+        return Ok(Need::Manifests);
     }
     Ok(Need::Nothing)
 }
