@@ -107,7 +107,7 @@ enum Command {
     Edit(edit::Edit),
     Block(block::BlockCommand),
     Unblock(block::Unblock),
-    Running(running::RunningCommand),
+    Running(Box<running::RunningCommand>),
     #[command(flatten)]
     Documents(documents::DocumentsCommand),
     #[command(subcommand)]
@@ -145,7 +145,7 @@ enum Command {
     Audit(audit::Audit),
     #[command(subcommand)]
     Tag(tag::TagCommand),
-    Search(search::Search),
+    Search(Box<search::Search>),
     Inspect(inspect::Inspect),
     Promote(promote::Promote),
     Undo(undo::Undo),

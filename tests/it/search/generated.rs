@@ -127,14 +127,15 @@ fn check_history(seed: u64, steps: usize) -> Result<()> {
 
 impl World<'_> {
     async fn step(&mut self, step: usize) -> Result<()> {
-        let repository = *REPOSITORIES.choose(&mut self.random).unwrap();
-        let tag = *TAGS.choose(&mut self.random).unwrap();
+        let repository = *REPOSITORIES.choose(&mut self.random).context("a choice")?;
+        let tag = *TAGS.choose(&mut self.random).context("a choice")?;
         let mut known = Vec::from_iter(self.tagged().await?);
         known.extend(self.running.iter().cloned());
         known.retain(|(repository, _)| repository != BASE);
         let chosen = known.choose(&mut self.random).cloned();
         let (Some((source, digest)), kind @ 4..) = (chosen, self.random.random_range(0..20)) else {
-            let base = self.bases.choose(&mut self.random).filter(|_| step % 3 > 0).cloned().unwrap_or_default();
+            let base =
+                self.bases.choose(&mut self.random).filter(|_| !step.is_multiple_of(3)).cloned().unwrap_or_default();
             let image = image(&[&format!("{base} "), &format!("step {step}")]);
             self.root.push(repository, tag, &image, Way::Post).await?;
             self.layers.insert(image.digest, (base, true));
@@ -196,7 +197,10 @@ impl World<'_> {
         let saved = fs::read(&file)?;
         let mut damaged = saved.clone();
         damaged[self.random.random_range(0..saved.len())] ^= 0x10;
-        fs::write(&file, [&saved, &self.old_file, &self.old_file, &damaged].choose(&mut self.random).unwrap())?;
+        fs::write(
+            &file,
+            [&saved, &self.old_file, &self.old_file, &damaged].choose(&mut self.random).context("a choice")?,
+        )?;
         self.old_file = saved;
         node.restart()?;
         self.cluster.wait_ready(SOON).await
@@ -236,7 +240,7 @@ impl World<'_> {
         for question in QUESTIONS {
             let mut wanted = Sorted { total: images.len(), ..Sorted::default() };
             for (image, reading) in &readings {
-                let (is_affected, is_judged) = match question.split_once('=').unwrap() {
+                let (is_affected, is_judged) = match question.split_once('=').context("a question")? {
                     ("base", _) => {
                         let (base, is_derived) = &self.layers[&image.1];
                         (may_pull(BASE) && *is_derived && !base.is_empty(), !is_derived)
@@ -270,7 +274,7 @@ impl World<'_> {
             sorted.total = serde_json::from_value(answer["total"].clone())?;
             for image in answer[list].as_array().context("no list")? {
                 let name = image["image"].as_str().context("no name")?.trim_start_matches("reg.example/");
-                let repository = name.split([':', '@']).next().unwrap();
+                let repository = name.split([':', '@']).next().unwrap_or_default();
                 let stored = (repository.to_owned(), image["digest"].as_str().context("no digest")?.to_owned());
                 let runs = asker.may_audit && self.running.contains(&stored);
                 assert_eq!(image["used_by"] != serde_json::json!([]), runs, "{image}");
@@ -283,19 +287,20 @@ impl World<'_> {
 
 /// Whether the reports of an inspection have a vulnerability or a package, and whether they could tell.
 fn read(inspection: &Value, kind: &str, text: &str) -> (bool, bool) {
-    let rows = |list: &str| inspection[list].as_array().unwrap().iter();
+    let rows = |list: &str| inspection[list].as_array().into_iter().flatten();
     let current =
         |role: &'static str| rows("attachments").filter(move |it| it["role"] == role && it["is_current"] == true);
     if kind == "cve" {
         let is_recent = |scan: &Value| {
-            let time = humantime::parse_rfc3339(scan["time"].as_str().unwrap()).unwrap();
-            time > SystemTime::now() - Duration::from_hours(7 * 24)
+            let time = humantime::parse_rfc3339(scan["time"].as_str().unwrap_or_default());
+            time.is_ok_and(|time| time > SystemTime::now() - Duration::from_hours(7 * 24))
         };
         return (rows("findings").any(|finding| finding["id"] == text), current("scan").any(is_recent));
     }
     let (name, version) = text.split_once('@').unwrap_or((text, ""));
     let is_wanted = |row: &Value, field: &str| {
-        row[field].as_str().unwrap().contains(name) && row["version"].as_str().unwrap().starts_with(version)
+        row[field].as_str().unwrap_or_default().contains(name)
+            && row["version"].as_str().unwrap_or_default().starts_with(version)
     };
     let is_affected =
         rows("packages").any(|it| is_wanted(it, "name")) || rows("findings").any(|it| is_wanted(it, "package"));

@@ -4,7 +4,7 @@ mod generated;
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Node, Options};
@@ -45,7 +45,7 @@ pub(crate) async fn says(cluster: &Cluster, line: &str, wanted: &[&str]) -> Resu
         for part in wanted {
             match part.strip_prefix('!') {
                 Some(absent) => ensure!(!said.contains(absent), "{part}: {said}"),
-                None => rest = rest.split_once(part).ok_or_else(|| anyhow::anyhow!("{part}: {said}"))?.1,
+                None => rest = rest.split_once(part).with_context(|| format!("{part}: {said}"))?.1,
             }
         }
         Ok(is_done)
@@ -54,7 +54,7 @@ pub(crate) async fn says(cluster: &Cluster, line: &str, wanted: &[&str]) -> Resu
 }
 
 async fn push_scanned(client: &Client, name: &str, report: &Value) -> Result<Image> {
-    let (repository, tag) = name.split_once(':').unwrap();
+    let (repository, tag) = name.split_once(':').context("a tag")?;
     let image = image(&[name]);
     client.push(repository, tag, &image, Way::Post).await?;
     Subject { client, repository, digest: &image.digest }.attest(&Key::new()?, SCAN, report).await?;
