@@ -76,6 +76,16 @@ fn is_same_path(one: &str, other: &str) -> bool {
     one == other || ends_with(one, other) || ends_with(other, one)
 }
 
+/// Whether two tags begin with versions that exclude each other. `12` may have been `12.1`, but never `11.9`.
+fn are_other_versions(one: &str, other: &str) -> bool {
+    let numbers = |tag: &str| -> Vec<u32> {
+        let version = tag.trim_start_matches('v').split(['-', '_']).next().unwrap_or_default();
+        // A number of five digits is a date or a build.
+        version.split('.').map_while(|number| number.parse().ok().filter(|number| *number < 10_000)).collect()
+    };
+    numbers(one).into_iter().zip(numbers(other)).any(|(one, other)| one != other)
+}
+
 fn is_digest(pointer: &Pointer, digest: &Digest) -> bool {
     match pointer {
         Pointer::Digest(whole) => whole == digest,
@@ -221,23 +231,34 @@ impl<'a> Searcher<'a> {
         for (key, image) in self.contents.images.iter().filter(|(_, image)| image.artifact == Artifact::Image) {
             let is_unstored = |named: &&NamedBase| !named.digest.is_some_and(|digest| wanted.digests.contains(&digest));
             let named = image.named_bases.iter().filter(is_unstored).find(|named| wanted.is_named(named));
-            // After a restore or at a replica, the history does not say that another image of the repository once had the tag.
-            let is_relative =
-                wanted.name.digest.is_none() && key.repository.as_ref().is_some_and(|name| wanted.is_repository(name));
-            let has_root = !is_relative && image.platforms.iter().any(|platform| platform.layers.len() == 1);
+            let has_root = image.platforms.iter().any(|platform| platform.layers.len() == 1);
             if (named.is_none() && !has_root) || self.pullable(key, image)?.is_none() {
                 continue;
             }
+            let is_root = has_root && !self.may_have_had_name(key, wanted)?;
             for platform in &image.platforms {
                 if let Some(named) = named {
                     wanted.add(platform, &BaseMatch::Named(named.clone()));
-                } else if platform.layers.len() == 1 {
+                } else if is_root && platform.layers.len() == 1 {
                     roots.extend(platform.layers.iter().chain(&platform.uncompressed_layers));
                 }
             }
         }
         wanted.roots = Some(roots);
         Ok(())
+    }
+
+    /// Whether an image may once have had the wanted name. After a restore, at a replica or in a cache, the history of tags does
+    /// not tell. So only another repository or another version rules it out.
+    fn may_have_had_name(&self, key: &ImageKey, wanted: &WantedBases<'_>) -> Result<bool, StorageError> {
+        let Some(repository) = key.repository.as_ref().filter(|name| wanted.is_repository(name)) else {
+            return Ok(false);
+        };
+        let (Some(wanted_tag), None) = (&wanted.name.tag, &wanted.name.digest) else { return Ok(false) };
+        let registry = self.examiner.registry();
+        let mut tags = registry.tags_of(repository, &key.digest, None, TAGS_MAX)?;
+        tags.extend(registry.former_tags_of(repository, &key.digest, TAGS_MAX)?);
+        Ok(!tags.iter().any(|tag| are_other_versions(tag.as_str(), wanted_tag.as_str())))
     }
 
     /// The base of an image, and whether the index has images that may be built on it.
@@ -342,5 +363,22 @@ impl<'a> Searcher<'a> {
         let registry = self.examiner.registry();
         let Some(record) = registry.tag(repository, tag)? else { return Ok(false) };
         Ok(!ImageGraph::new(registry, repository).digests(record.digest)?.contains(&manifest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_another_version_rules_out_that_an_image_had_a_tag() {
+        for (one, other) in [("11", "12"), ("3.19.1", "3.20"), ("v1-slim", "2")] {
+            assert!(are_other_versions(one, other), "{one}");
+        }
+        for (one, other) in
+            [("12.1", "12"), ("12-slim", "12"), ("bookworm", "12"), ("11", "latest"), ("20260101", "12")]
+        {
+            assert!(!are_other_versions(one, other), "{one}");
+        }
     }
 }
