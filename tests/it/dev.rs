@@ -83,7 +83,7 @@ async fn a_new_cluster_gets_examples_and_a_second_start_keeps_what_became_of_the
     }
 
     let found = client.get("/ui/search?q=example-zip").await?.expect(&[200])?.text();
-    ensure!(found.contains("vulnerable package") && found.contains("example-shop/frontend"), "{found}");
+    ensure!(found.contains("Images with this package") && found.contains("example-shop/frontend"), "{found}");
 
     client.delete("/api/v1/repositories/example-shop/frontend").await?.expect(&[200])?;
     client.delete("/api/v1/documents/signer/example-release").await?.expect(&[200])?;

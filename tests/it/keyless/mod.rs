@@ -286,8 +286,9 @@ fn a_signature_of_an_authority_or_a_log_that_the_root_lacks_is_a_problem_at_once
             let mut outdated = signer(ROOT)?;
             outdated["root"] = root.to_string().into();
             cluster.client().apply(&outdated.to_string()).await?;
-            // That has searched all images for the signer's signatures.
-            cluster.node(0).kill();
+            // That has searched all images for the signer's signatures, and so does the index. Once saved, it reads none again.
+            crate::search::says(cluster, "search CVE-2026-1234", &["could not be judged", "!not indexed"]).await?;
+            cluster.node(0).stop().await?;
             cluster.node(0).restart()?;
             cluster.wait_ready(SOON).await?;
             denies(cluster, "signed", "other-owner", "cannot be verified").await?;

@@ -56,6 +56,7 @@ struct World<'a> {
     random: StdRng,
     key: Key,
     is_signer: bool,
+    promotions: usize,
     /// The first layer of each image that was pushed, and whether it has another.
     layers: BTreeMap<String, (String, bool)>,
     /// The layers that [`BASE`] has had under its tag.
@@ -102,6 +103,7 @@ fn check_history(seed: u64, steps: usize) -> Result<()> {
             random: StdRng::seed_from_u64(seed),
             key: Key::new()?,
             is_signer: false,
+            promotions: 0,
             layers: BTreeMap::new(),
             bases: Vec::new(),
             running: Vec::new(),
@@ -120,7 +122,7 @@ fn check_history(seed: u64, steps: usize) -> Result<()> {
                 }
             }
         }
-        ensure!(found > steps, "the history has hardly anything to find");
+        ensure!(found > steps && world.promotions > 0, "seed {seed} has hardly anything to find, or no promotion");
         Ok(())
     })
 }
@@ -145,6 +147,7 @@ impl World<'_> {
         let subject = Subject { client: &self.root, repository: &source, digest: &digest };
         let count = self.random.random_range(0..=FINDINGS.len());
         let findings = Vec::from_iter(FINDINGS.sample(&mut self.random, count).copied());
+        let secret = format!("--secret-file={}", self.cluster.secret_file().display());
         match kind {
             4..=7 => {
                 drop(subject.attest(&self.key, SCAN, &scan(&findings, "", if kind == 4 { 400 } else { 0 })).await?)
@@ -154,10 +157,10 @@ impl World<'_> {
                 subject.attest(&self.key, SBOM, &sbom(packages.chain([("app".to_owned(), step.to_string())]))).await?;
             }
             // The image may be gone, or be there already. Whatever happens, the reading sees it.
-            10 | 11 => drop(
-                command(self.cluster, &["promote", &format!("{source}@{digest}"), &format!("{repository}:{tag}")])
-                    .await?,
-            ),
+            10 | 11 => {
+                let (from, to) = (format!("{source}@{digest}"), format!("{repository}:{tag}"));
+                self.promotions += usize::from(command(self.cluster, &["promote", &from, &to, &secret]).await?.0);
+            }
             12 => drop(self.root.delete(&format!("/v2/{repository}/manifests/{tag}")).await?),
             13 => {
                 let referrers = self.root.get(&format!("/v2/{source}/referrers/{digest}")).await?.json();
@@ -173,7 +176,10 @@ impl World<'_> {
                 report_running(&self.root, "prod", &Vec::from_iter(entries)).await?;
             }
             16 => self.move_base().await?,
-            17 if self.is_signer => self.is_signer = !command(self.cluster, &["delete", "signer/ci", "--yes"]).await?.0,
+            17 if self.is_signer => {
+                self.root.delete("/api/v1/documents/signer/ci").await?.expect(&[200])?;
+                self.is_signer = false;
+            }
             17 => self.is_signer = self.root.apply(&self.key.signer("ci")).await.map(|_| true)?,
             _ => self.restart().await?,
         }

@@ -268,17 +268,18 @@ fn a_report_in_the_repository_of_a_signer_only_counts_for_those_who_may_read_it(
         let root =
             cluster.client().logged_in("root", &add(cluster, &["robot", "add", "root", "--group", "admins"]).await?);
         let reader = format!("--user=reader:{}", add(cluster, &["robot", "add", "reader"]).await?);
+        let secret = format!("--secret-file={}", cluster.secret_file().display());
         let key = Key::new()?;
         let rules = "{kind: access, rules: [{who: ['robot:reader'], may: pull, repositories: [app]}]}";
         root.apply(&format!("{rules}\n---\n{}repository: scans", key.signer("ci"))).await?;
         let app = image(&["app"]);
         root.push("app", "1", &app, Way::Post).await?;
-        says(cluster, "search spring", &["1 without an SBOM"]).await?;
+        says(cluster, &format!("search spring {secret}"), &["1 without an SBOM"]).await?;
         let subject = Subject { client: &root, repository: "scans", digest: &app.digest };
         let attached = subject.attest(&key, SCAN, &scan(&[SPRING], "", 1)).await?;
-        says(cluster, "search CVE-2022-22965", &["app:1", "by ci"]).await?;
+        says(cluster, &format!("search CVE-2022-22965 {secret}"), &["app:1", "by ci"]).await?;
         says(cluster, &format!("search CVE-2022-22965 {reader}"), &["1 without a scan", "!spring"]).await?;
         root.delete(&format!("/v2/scans/manifests/{attached}")).await?.expect(&[202])?;
-        says(cluster, "search CVE-2022-22965", &["1 without a scan", "!spring"]).await.map(drop)
+        says(cluster, &format!("search CVE-2022-22965 {secret}"), &["1 without a scan", "!spring"]).await.map(drop)
     })
 }

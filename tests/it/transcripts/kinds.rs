@@ -117,7 +117,7 @@ fn shared_options_may_come_first() -> Result<()> {
 #[test]
 fn commands_of_other_tools_name_ours() -> Result<()> {
     Transcript::offline().record(&[
-        "flotilla search app",
+        "flotilla find app",
         "flotilla digest app:v1",
         "flotilla manifest app:v1",
         "flotilla token create",

@@ -106,7 +106,7 @@ impl Question {
         {
             return Self::layer(text);
         }
-        if let Some(commit) = CommitQuestion::parse(text).filter(|_| has_digit) {
+        if has_digit && let Some(commit) = CommitQuestion::parse(text) {
             return Ok(Self::Commit(commit));
         }
         // The packages of Maven have a colon, too.

@@ -257,8 +257,10 @@ impl Seen<'_> {
         if self.is_stale {
             return Some(Gap::not_indexed());
         }
-        let of_scanner =
-            || self.parts().find_map(|part| part.scan_gap.as_ref().filter(|_| list == ReportList::Findings));
+        let of_scanner = || match list {
+            ReportList::Findings => self.parts().find_map(|part| part.scan_gap.as_ref()),
+            ReportList::Packages => None,
+        };
         let of_report = || self.reports.iter().find_map(|report| report.list(list).gap.as_ref());
         let reason = self.image.unread_reports.as_ref().or_else(of_scanner).or_else(of_report)?;
         Some(Gap::new(GapKind::Incomplete, reason))
