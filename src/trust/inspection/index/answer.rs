@@ -303,8 +303,11 @@ impl Exposure {
             _ if affected == 1 || total == 1 => format!("{affected} of {total} {images} has {question}."),
             _ => format!("{affected} of {total} {images} have {question}."),
         }];
-        if let (Some(running), 1..) = (self.running, affected) {
-            lines.push(format!("{running} of them {} known to run.", if running == 1 { "is" } else { "are" }));
+        match self.running {
+            Some(0) if affected > 0 => lines.push("None of them is known to run.".to_owned()),
+            Some(1) => lines.push("1 of them is known to run.".to_owned()),
+            Some(running @ 2..) => lines.push(format!("{running} of them are known to run.")),
+            _ => {}
         }
         if unknown > 0 {
             let reasons = self.gaps.in_words(report);

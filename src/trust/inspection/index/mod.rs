@@ -47,7 +47,7 @@ use image::ImageKey;
 pub(crate) use question::{CommitQuestion, Question};
 pub(crate) use searcher::Searcher;
 
-/// How long the page of an image waits for the latest changes to be indexed.
+/// How long the page of an image waits for the latest changes to be indexed, and then for its own configuration.
 const LINEAGE_WAIT: Duration = Duration::from_secs(1);
 
 /// A search only waits for tagged images if it lacks at most this many. It always waits for those that run.
@@ -155,7 +155,7 @@ impl ImageIndex {
         let key = ImageKey { repository: Some(repository.name().clone()), digest };
         // This may wait for files, so it must not hold the lock of the contents.
         let read =
-            self.0.inspector.examine(view, READ_TIMEOUT, move |examiner| Ok((examiner.read_manifests(&key)?, key)));
+            self.0.inspector.examine(view, LINEAGE_WAIT, move |examiner| Ok((examiner.read_manifests(&key)?, key)));
         let (image, key) = read.await?;
         self.with_searcher(view, Candidates::default(), move |searcher| Ok(searcher.lineage(&key, &image)?)).await
     }
