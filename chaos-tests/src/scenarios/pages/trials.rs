@@ -187,7 +187,7 @@ impl ActionTrial {
             TriedAction::RollBackTag => has(&manifest("manifests/live"), "first").await?,
             TriedAction::Promote => has(&manifest("released/manifests/v1"), "second").await?,
             TriedAction::AddRobot => has(&robot, "tokens").await?,
-            TriedAction::RenewToken => has(&robot, "expires").await?,
+            TriedAction::RenewToken => administrator.get(&robot).await?.text().matches("sha256").count() > 1,
             TriedAction::DeleteRobot => !has(&robot, "tokens").await?,
             TriedAction::AddMember => has(rules, &self.name).await?,
             TriedAction::RemoveMember => !has(rules, &self.name).await?,

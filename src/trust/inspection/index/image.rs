@@ -54,7 +54,7 @@ pub(super) struct IndexedImage {
 /// What an entry was made from.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct ImageInputs {
-    /// The manifests of the image and of its attachments, by [`digest_key`].
+    /// The manifests of the image and of its attachments, by `digest_key`.
     pub(super) manifests: Vec<u64>,
     /// Changes whenever reading the image again could give another result.
     pub(super) stamp: u64,
@@ -65,7 +65,7 @@ pub(super) struct IndexedPlatform {
     pub(super) digest: Digest,
     pub(super) platform: Option<Platform>,
     pub(super) is_stored: bool,
-    /// By [`digest_key`], as they are stored and uncompressed. Some clients compress the layers of a base anew.
+    /// By `digest_key`, as they are stored and uncompressed. Some clients compress the layers of a base anew.
     pub(super) layers: Vec<u64>,
     pub(super) uncompressed_layers: Vec<u64>,
     /// The number of steps in its history.
