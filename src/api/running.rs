@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::documents::{documents_in, refused};
 use super::search::question;
+use crate::admission::workloads::Patience;
 #[cfg(test)]
 use crate::admission::workloads::RunningImages;
 use crate::admission::workloads::StoppedImage;
@@ -90,8 +91,9 @@ pub(super) async fn search_running(node: web::Data<Node>, request: HttpRequest) 
     let freshness = node.catch_up().await?;
     let revision = node.consensus.applied_index();
     let cluster = query(&request, "cluster");
+    let view = View::of(&request)?;
     let exposure = node
-        .search_running(&View::of(&request)?, freshness, question, cluster.as_deref(), AnswerPage::Everything)
+        .search_running(&view, freshness, question, cluster.as_deref(), AnswerPage::Everything, Patience::Command)
         .await?;
     Ok(at_revision(revision, freshness, &exposure))
 }

@@ -39,12 +39,12 @@ impl Node {
         question: Question,
         only: Option<&str>,
         page: AnswerPage,
+        patience: Patience,
     ) -> Result<Exposure, HttpError> {
         view.everything()?;
         let in_use = Some(self.workloads.all_images_in_use(only).await?);
         let scope = SearchScope { freshness, path: String::new(), in_use, is_only_running: true };
-        let wait = Patience::Command.for_index();
-        self.index.search(view, scope, wait, move |searcher| Ok(searcher.ask(&question, page)?)).await
+        self.index.search(view, scope, patience.for_index(), move |searcher| Ok(searcher.ask(&question, page)?)).await
     }
 
     /// The base of an image, and the first images that are built on it; `None` if it is something else, such as a chart.

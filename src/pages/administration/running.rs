@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::{Topic, parameter, sentence, with_code};
 use crate::access::Client;
-use crate::admission::workloads::{RunningImage, RunningImages};
+use crate::admission::workloads::{Patience, RunningImage, RunningImages};
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
@@ -62,8 +62,10 @@ async fn search(node: &Node, request: &HttpRequest, freshness: Freshness, text: 
     let question = Question::guess(text).or_else(|_| Question::of_reports(text))?;
     let view = View::of(request).map_err(|error| error.message())?;
     let page = affected::page(request);
-    let found =
-        node.search_running(&view, freshness, question.clone(), None, page).await.map_err(|error| error.message())?;
+    let found = node
+        .search_running(&view, freshness, question.clone(), None, page, Patience::Page)
+        .await
+        .map_err(|error| error.message())?;
     let address = format!("/ui/running?search={}", in_query(text));
     Ok(affected::answer(&question, &found, page, &address, node.consensus.now_ms()))
 }
