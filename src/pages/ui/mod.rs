@@ -1,6 +1,7 @@
 //! The components that pages are made of. Their look is in `assets/components.css`.
 
 mod advisory;
+mod field;
 mod icons;
 mod moment;
 mod text;
@@ -13,6 +14,7 @@ use crate::documents::teams::Team;
 use crate::values::escape;
 
 pub(super) use advisory::advisory;
+pub(super) use field::TextField;
 pub(super) use icons::Icon;
 pub(super) use moment::{moment, to_minute, with_exact_time, with_readable_times, with_seconds};
 pub(super) use text::{
