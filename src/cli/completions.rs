@@ -60,6 +60,7 @@ fn write_pages_of(command: &Command, directory: &Path) -> std::io::Result<usize>
 /// The commands that a shell offers. The generator would include hidden ones, and knows nothing of the verbs of a kind.
 fn offered(program: &Command) -> Command {
     let mut offered = Command::new("flotilla").version(env!("CARGO_PKG_VERSION")).propagate_version(true);
+    offered = offered.args(program.get_arguments().cloned());
     for command in program.get_subcommands() {
         let name = command.get_name();
         if !command.is_hide_set() && !help::is_for_programs(name) && kinds::named(name).is_none() {

@@ -248,7 +248,9 @@ fn template(what: &str) -> Option<String> {
     let meaning = match kind {
         "settings" => "No settings have been applied: the defaults are active",
         "retention" => "No retention rules or quotas have been applied: no tag is deleted",
-        "access" => "No access rules have been applied: only administrators have access",
+        "access" => {
+            "No access rules have been applied: only administrators, and pods that Kubernetes roles allow, have access"
+        }
         _ => return None,
     };
     Some(format!("# {meaning}.\nkind: {kind}"))
@@ -287,13 +289,13 @@ impl History {
         }
         found.versions.sort_by_key(|version| std::cmp::Reverse(version.revision));
         self.format.show(&found, |found| {
-            let mut table = table(["document", "revision", "time", "actor", ""]);
+            let mut table = table(["document", "revision", "time", "actor", ""]).verdict(&[""]);
             for version in &found.versions {
                 let deleted = if version.deleted { "deleted" } else { "" };
                 let document = version.document.to_string();
                 table.add_row([&document, &version.revision.to_string(), &version.time, &version.actor, deleted]);
             }
-            table.to_string()
+            table.trim_fmt()
         })
     }
 }

@@ -105,7 +105,7 @@ const HABITS: &[(&str, Remedy)] = &[
 /// What to type instead.
 pub(super) fn translated(program: &Command, mut line: Vec<OsString>) -> Result<Vec<OsString>, String> {
     let mut words = line.split_off(line.len().min(1));
-    shared_options::spell_json(&mut words)?;
+    shared_options::spell_format(&mut words)?;
     let early = shared_options::take_early(program, &mut words);
     let is_help = kinds::word(&words, 0) == "help";
     if is_help {
@@ -249,12 +249,13 @@ mod tests {
             ("--url n1 help tag", "help tag"),
             ("--url", "--url"),
             ("status --output=json", "status --json"),
+            ("-o wide signer list", "history --kind signer --wide"),
             ("get settings -o yaml", "get settings"),
             ("inspect --findings --url n1 app:v1", "inspect --findings --url n1 app:v1"),
         ] {
             assert_eq!(meant(typed).as_deref(), Ok(wanted));
         }
-        for typed in ["status -o wide", "status -o"] {
+        for typed in ["status -o name", "status -o"] {
             assert!(meant(typed).unwrap_err().contains("--json"), "{typed}");
         }
     }

@@ -1,10 +1,11 @@
-//! Groups the commands in `flotilla --help` by task, and adds the verbs of each kind to its help. clap knows neither.
+//! What clap's help lacks: commands in groups by task, the verbs of each kind, and one list of the options that commands share.
 
 use clap::Command;
 use clap::builder::StyledStr;
 use flotilla_raft::DocumentKind;
 
 use super::kinds::{self, VERBS};
+use super::options::is_connection;
 
 /// Each heading with its commands. The reference in the manual has the same order.
 pub(super) const GROUPS: [(&str, &[&str]); 11] = [
@@ -66,6 +67,10 @@ pub(super) fn grouped(program: Command) -> Command {
         group = group.help_template("{subcommands}");
         template += &format!("\n{style}{heading}:{style:#}\n{}", group.render_help().ansi());
     }
+    let connection = program.find_subcommand("whoami").into_iter().flat_map(Command::get_arguments);
+    let shared = connection.filter(|option| is_connection(option)).chain(program.get_arguments());
+    let mut shared = Command::new("shared").args(shared.cloned()).disable_help_flag(true).help_template("{options}");
+    template += &format!("\n{style}Shared options:{style:#}\n{}", shared.render_help().ansi());
     template += &format!("\n{style}Options:{style:#}\n{{options}}{{after-help}}");
     let notes = format!(
         "Every kind of document has the same verbs, as in `flotilla signer list`:\n{}.\n\n\
@@ -73,6 +78,18 @@ pub(super) fn grouped(program: Command) -> Command {
         VERBS.join(", ")
     );
     program.help_template(StyledStr::from(template)).after_help(notes)
+}
+
+/// Replaces the shared options in the help of each command by a note. [`grouped`] lists them.
+pub(super) fn without_shared_options(mut command: Command) -> Command {
+    if command.get_arguments().any(is_connection) {
+        let before = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
+        let note = "`flotilla --help` explains --url, --user, --secret-file, --node-ca and --wide.";
+        command = command.after_help(before + note);
+    }
+    command
+        .mut_args(|option| if is_connection(&option) || option.is_global_set() { option.hide(true) } else { option })
+        .mut_subcommands(without_shared_options)
 }
 
 #[cfg(test)]

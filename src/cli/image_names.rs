@@ -107,7 +107,7 @@ pub(super) async fn repository_to_change(node: &Node, image: &ImageName) -> anyh
         let local = ImageName { path: repository.to_string(), ..image.clone() };
         ensure!(
             is_certain,
-            "there is no repository {} (NAME_UNKNOWN). If you mean {local}, write that: a change needs the exact name",
+            "there is no repository {} (NAME_UNKNOWN). If you mean {local}, write that, because commands that change something need the exact name",
             image.path
         );
         return Ok(repository);
@@ -172,7 +172,7 @@ pub(super) fn digest(text: &str) -> Result<Digestible, String> {
     input::digest(text).map(Digestible::Digest).or_else(|invalid| match image(text) {
         Ok(name) if name.pointer().is_some() => Ok(Digestible::Image(name)),
         _ => {
-            Err(format!("{invalid}; a tag or a short digest needs its repository, as in team/app@sha256:0123456789ab"))
+            Err(format!("{invalid}; a tag or a short digest needs its repository, as in team/app@sha256:0123456789ab. With --wide, tables show whole digests"))
         }
     })
 }

@@ -8,7 +8,7 @@ use super::{image_names, search};
 use crate::client::api;
 use crate::client::api::accepted;
 use crate::registry::image::{ImageName, ShortDigest};
-use crate::terminal::output::{complain, counted, table};
+use crate::terminal::output::{complain, counted, facts, table};
 use crate::trust::inspection::{Fact, Inspection};
 use crate::values::timestamp::ago;
 
@@ -82,7 +82,7 @@ fn overview(found: &Inspection) -> String {
         ));
         previous = Some(topic);
     }
-    Vec::from_iter(rows.iter().map(|(topic, text)| format!("{topic:<13}{text}"))).join("\n")
+    facts(&rows)
 }
 
 /// The first images that are built on it.
@@ -98,11 +98,13 @@ fn derived(found: &Inspection) -> Option<String> {
 }
 
 fn attachments(found: &Inspection) -> Option<String> {
-    let mut table = table(["attachment", "for", "made", "size", "manifest", "author"]);
+    let mut table = table(["attachment", "for", "made", "size", "manifest", "author"])
+        .verdict(&["author"])
+        .optional(&["size", "manifest"]);
     for one in &found.attachments {
         let place = if one.repository == found.repository { String::new() } else { format!("{}@", one.repository) };
         let author = one.objection.as_ref().map_or_else(|| one.author(), |reason| format!("does not count: {reason}"));
-        let manifest = format!("{place}{}", ShortDigest::text_of(&one.manifest));
+        let manifest = format!("{place}{}", one.manifest);
         let made = search::made(&one.time, one.is_undated);
         table.add_row([&one.title, &one.about, &made, &ByteSize(one.bytes).to_string(), &manifest, &author]);
     }
@@ -121,7 +123,8 @@ fn report(is_verified: bool) -> &'static str {
 }
 
 fn findings(found: &Inspection) -> String {
-    let mut table = table(["severity", "id", "package", "version", "fixed in", "report", "also known as"]);
+    let mut table = table(["severity", "id", "package", "version", "fixed in", "report", "also known as"])
+        .optional(&["also known as"]);
     for one in &found.findings {
         let severity = one.severity.to_string();
         table.add_row([

@@ -88,6 +88,10 @@ const EXIT_NO_ANSWER: u8 = 4;
 struct Cli {
     #[command(subcommand)]
     command: Command,
+
+    /// Print tables as into a pipe: all columns, and whole digests
+    #[arg(long, global = true)]
+    wide: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -189,7 +193,7 @@ pub(crate) fn run() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
-    let program = help::grouped(help::with_verbs(program));
+    let program = help::without_shared_options(help::grouped(help::with_verbs(program)));
     let arguments = program.try_get_matches_from(words).unwrap_or_else(|error| without_login(error).exit());
     let cli = Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
     if let Err(error) = options::complete_login(&arguments) {
@@ -198,6 +202,9 @@ pub(crate) fn run() -> ExitCode {
     }
     if wants_json(&arguments) {
         output::reserve_for_json();
+    }
+    if !cli.wide {
+        output::fit_tables();
     }
     if cli.command.shows_progress() {
         progress::show();

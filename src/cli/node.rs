@@ -217,14 +217,17 @@ impl NodeCommand {
 impl ListNodes {
     async fn run(self) -> anyhow::Result<()> {
         self.format.show(&self.node.get("/api/v1/cluster").await?.0, |ListedNodes { nodes }| {
-            let mut table = table(["name", "id", "role", "reachable", "zone", "weight", "url", "state"]);
+            let mut table = table(["name", "id", "role", "reachable", "zone", "weight", "url", "state"])
+                .verdict(&["reachable", "state"])
+                .internal(&["id", "weight"])
+                .optional(&["url"]);
             for node in nodes {
                 let role = format!("{:?}", node.role).to_lowercase();
                 let reachable = if node.reachable { "yes" } else { "no" };
                 // All nodes have the same weight today, but scripts count the columns.
                 table.add_row([&*node.name, &node.id, &role, reachable, &node.zone, "1", &node.url, &state(node)]);
             }
-            table.to_string()
+            table.trim_fmt()
         })
     }
 }

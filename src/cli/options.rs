@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use reqwest::{Method, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -13,34 +13,31 @@ use crate::client::password::UserOption;
 use crate::terminal::output::{say_answer, say_json};
 use crate::values::{path, url};
 
-const HEADING: &str = "Connection options";
+/// The heading of the options that all clients of a cluster have.
+pub(super) const CONNECTION: &str = "Connection options";
 
 /// The nodes to send requests to.
 #[derive(Args)]
 struct ConnectionOptions {
-    /// URLs of one or more nodes, separated by commas; the first one that answers is used. Default: the registry of
-    /// `flotilla login`; with a cluster secret or without a login, the node on this machine
+    /// Nodes to try, in this order. Default: the registry of `flotilla login`, or the node on this machine
     // Not a default value of clap, which would show the option as required in its errors.
     #[arg(long = "url", env = "FLOTILLA_URL", value_name = "URL,…", value_delimiter = ',', value_parser = listed_url)]
-    #[arg(help_heading = HEADING, hide_env_values = true)]
+    #[arg(help_heading = CONNECTION, hide_env_values = true)]
     urls: Vec<Url>,
 
-    /// The user to log in as. Without a password, the command asks for it. Default: the cluster secret, if this
-    /// machine has it, or else the stored login for the host
+    /// The user to log in as. Default: the stored login
     #[arg(long, env = "FLOTILLA_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
-    #[arg(help_heading = HEADING)]
+    #[arg(help_heading = CONNECTION)]
     user: Option<UserOption>,
 
-    /// File with the cluster secret, to act as an administrator; default: data/cluster.secret in the current directory,
-    /// or, without --url and a login, the one that /etc/flotilla/flotilla.toml names
+    /// The cluster secret, to act as an administrator. Default: data/cluster.secret
     #[arg(long, env = "FLOTILLA_SECRET_FILE", value_name = "FILE")]
-    #[arg(help_heading = HEADING, value_parser = path::option())]
+    #[arg(help_heading = CONNECTION, hide_env_values = true, value_parser = path::option())]
     secret_file: Option<PathBuf>,
 
-    /// Certificate authority of the nodes (PEM), in addition to those of this machine; default: the one in the cluster
-    /// secret, if this machine has it, or else that of `flotilla login`
+    /// Another certificate authority to trust (PEM)
     #[arg(long, env = "FLOTILLA_CA", value_name = "FILE")]
-    #[arg(help_heading = HEADING, value_parser = path::option())]
+    #[arg(help_heading = CONNECTION, hide_env_values = true, value_parser = path::option())]
     node_ca: Option<PathBuf>,
 }
 
@@ -64,6 +61,11 @@ impl FromArgMatches for Node {
         *self = Self::from_arg_matches(arguments)?;
         Ok(())
     }
+}
+
+/// Whether this is one of the connection options.
+pub(super) fn is_connection(option: &Arg) -> bool {
+    option.get_help_heading() == Some(CONNECTION)
 }
 
 /// Quotes around the whole list stay on its first and last element when clap splits it.

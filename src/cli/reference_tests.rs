@@ -4,12 +4,10 @@ use chaos_tests::generated::{self, link, prose, table};
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::help::GROUPS;
+use super::options::{CONNECTION, is_connection};
 use crate::process::config::Config;
 
 const PAGE: &str = "docs/commands.md";
-
-/// The heading of the options that all clients of a cluster have, in their help and on the page.
-const CONNECTION: &str = "Connection options";
 
 #[test]
 fn the_manual_describes_every_command_and_option() -> anyhow::Result<()> {
@@ -52,10 +50,6 @@ fn described(name: &str, command: &Command) -> String {
     }
     text + String::from_iter(inner.iter().map(|inner| described(&format!("{name} {}", inner.get_name()), inner)))
         .as_str()
-}
-
-fn is_connection(option: &Arg) -> bool {
-    option.get_help_heading() == Some(CONNECTION)
 }
 
 /// A paragraph of a help text: a command, or prose.

@@ -74,7 +74,7 @@ async fn list(query: &Query) -> anyhow::Result<()> {
 }
 
 fn clusters(all: &ReportingClusters) -> String {
-    let mut table = table(["cluster", "images", "last report", "state"]);
+    let mut table = table(["cluster", "images", "last report", "state"]).verdict(&["state"]);
     for one in &all.clusters {
         let last = one.reported_at.as_deref().unwrap_or("never");
         table.add_row([

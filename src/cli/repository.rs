@@ -308,7 +308,7 @@ fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {
 }
 
 fn deleted(all: &DeletedRepositories) -> String {
-    let mut table = table(["repository", "size", "deleted", "by", "kept until"]);
+    let mut table = table(["repository", "size", "deleted", "by", "kept until"]).optional(&["size", "deleted"]);
     for one in &all.repositories {
         let size = ByteSize(one.bytes).to_string();
         table.add_row([&one.repository, &size, &one.deleted_at, &one.deleted_by, &one.restorable_until]);
@@ -350,6 +350,7 @@ fn sizes(all: &Repositories, is_filtered: bool) -> String {
     } else {
         table(["repository", "size", "shared", "growth", "pulls", "last push"])
     };
+    table = table.optional(&["shared", "last push"]);
     for one in &all.repositories {
         let mut row = vec![one.repository.clone(), ByteSize(one.bytes).to_string()];
         if !all.hides_sharing {

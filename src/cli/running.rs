@@ -133,7 +133,9 @@ impl RunningCommand {
 
 fn text(found: &RunningImages) -> String {
     let word = |is_so| if is_so { "yes" } else { "no" };
-    let mut table = table(["image", "pods", "source", "stored", "pulled here", "admitted", ""]);
+    let mut table = table(["image", "pods", "source", "stored", "pulled here", "admitted", ""])
+        .verdict(&["stored", "pulled here", "admitted"])
+        .optional(&["source"]);
     for one in &found.images {
         let answers = [one.missing.is_none(), one.pulled_here, one.refusal.is_none()].map(word);
         let notes = Vec::from_iter(

@@ -92,7 +92,9 @@ async fn wait_for_end(query: &Query, earlier: &[NodeScrub], wait: Duration) -> a
 }
 
 fn status(scrubs: &Scrubs) -> String {
-    let mut table = table(["node", "began", "ended", "files", "verified", "of", "damaged"]);
+    let mut table = table(["node", "began", "ended", "files", "verified", "of", "damaged"])
+        .verdict(&["damaged"])
+        .optional(&["files", "of", "verified"]);
     table.add_rows(scrubs.nodes.iter().map(row));
     table.trim_fmt()
 }

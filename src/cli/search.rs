@@ -6,7 +6,6 @@ use reqwest::{Method, RequestBuilder};
 
 use super::options::Query;
 use crate::client::api::{self, accepted};
-use crate::registry::image::ShortDigest;
 use crate::terminal::input::success_if_complete;
 use crate::terminal::output::{self, table};
 use crate::trust::inspection::index::{ExposedImage, Exposure, Question};
@@ -135,10 +134,10 @@ fn in_words(found: &Exposure, question: &Question, unknown_max: usize) -> String
     Vec::from_iter(tables.chain([[found.summary(question), found.caveats(question)].concat().join("\n")])).join("\n\n")
 }
 
-/// Its name, the beginning of its digest, and its other tags.
+/// Its name, its digest, and its other tags.
 fn name(one: &ExposedImage) -> String {
     let mut name = match one.digest {
-        Some(digest) if !one.image.contains('@') => format!("{}@{}", one.image, ShortDigest::text_of(&digest)),
+        Some(digest) if !one.image.contains('@') => format!("{}@{digest}", one.image),
         _ => one.image.clone(),
     };
     let others = Vec::from_iter(one.tags.iter().filter(|tag| !one.image.ends_with(&format!(":{tag}"))));
@@ -160,7 +159,7 @@ fn users(one: &ExposedImage) -> String {
 }
 
 fn matches(images: &[ExposedImage], question: &Question) -> Option<String> {
-    let mut table = table(["image", "package", "severity", "fixed in", "report", "used by"]);
+    let mut table = table(["image", "package", "severity", "fixed in", "report", "used by"]).verdict(&["severity"]);
     for (one, found) in images.iter().flat_map(|one| one.matches.iter().map(move |found| (one, found))) {
         let by = if found.signers.is_empty() {
             "unverified".to_owned()

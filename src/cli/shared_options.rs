@@ -9,18 +9,18 @@ use super::kinds::{self, word};
 /// The options with which other tools choose a format. No command of ours has them.
 pub(super) const FORMAT_OPTIONS: [&str; 3] = ["-o", "--output", "--format"];
 
-/// Replaces `-o json` and its variants by `--json`.
+/// Replaces `-o json` and its variants by `--json`, and `-o wide` by `--wide`.
 ///
 /// # Errors
 /// They ask for another format.
-pub(super) fn spell_json(words: &mut Vec<OsString>) -> Result<(), String> {
+pub(super) fn spell_format(words: &mut Vec<OsString>) -> Result<(), String> {
     let mut position = 0;
     while position < end_of_options(words) {
         let typed = word(words, position);
         let (format, length) = match typed.split_once('=') {
             Some((option, format)) if FORMAT_OPTIONS.contains(&option) => (format, 1),
             _ if FORMAT_OPTIONS.contains(&typed) => (word(words, position + 1), 2),
-            _ if typed == "-ojson" || typed == "-oyaml" => (&typed[2..], 1),
+            _ if ["-ojson", "-oyaml", "-owide"].contains(&typed) => (&typed[2..], 1),
             _ => {
                 position += 1;
                 continue;
@@ -28,6 +28,7 @@ pub(super) fn spell_json(words: &mut Vec<OsString>) -> Result<(), String> {
         };
         let meant = match format {
             "json" => Some(OsString::from("--json")),
+            "wide" => Some(OsString::from("--wide")),
             "yaml" if words.iter().any(|word| word == "get") => None,
             _ => return Err("there is no such output format: commands print text, or JSON with --json".to_owned()),
         };
@@ -36,7 +37,7 @@ pub(super) fn spell_json(words: &mut Vec<OsString>) -> Result<(), String> {
     Ok(())
 }
 
-/// Takes out `--json` and the connection options where they stand before the command, or between its words.
+/// Takes out `--json`, `--wide` and the connection options where they stand before the command, or between its words.
 pub(super) fn take_early(program: &Command, words: &mut Vec<OsString>) -> Vec<OsString> {
     let mut taken = Vec::new();
     let mut command = program;
@@ -46,7 +47,7 @@ pub(super) fn take_early(program: &Command, words: &mut Vec<OsString>) -> Vec<Os
         let length = match typed.split_once('=') {
             Some((option, _)) if is_for_connection(program, option) => 1,
             _ if is_for_connection(program, typed) && position + 1 < words.len() => 2,
-            _ if typed == "--json" => 1,
+            _ if typed == "--json" || typed == "--wide" => 1,
             _ => {
                 match command.find_subcommand(typed) {
                     Some(inner) => command = inner,

@@ -10,7 +10,7 @@ use crate::node::health::members::{NodeFitness, NodeStatus, Role};
 use crate::node::health::tasks::TaskStatus;
 use crate::process::problems::Problem;
 use crate::terminal::input::duration;
-use crate::terminal::output::{complain, table};
+use crate::terminal::output::{complain, is_fitted, table};
 
 /// Exit status if no node answered.
 const EXIT_NO_ANSWER: u8 = 2;
@@ -21,6 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Print the members of the cluster, how many nodes it can lose, and its problems.
 ///
 /// The column `blob files` does not include blobs of up to 12 KiB, which every node stores in the replicated state.
+/// `--wide` adds the cluster's id, revision and level, and each node's id, URL and secret.
 ///
 /// Exit status: 0 if the cluster is healthy, 1 if it is degraded or has no quorum, 2 if no node answers or the login
 /// fails. Refused writes, lost redundancy, a replica that has stopped, and two sites of which both or neither lead
@@ -101,27 +102,31 @@ fn awaits_vote(nodes: &[NodeStatus]) -> bool {
 }
 
 fn render(status: &ClusterStatus) -> String {
+    let mut nodes =
+        table(["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"])
+            .verdict(&["state"])
+            .internal(&["id", "url", "secret"])
+            .optional(&["blob files", "version"]);
+    nodes.add_rows(status.nodes.iter().map(row));
+    let mut tables = vec![nodes.trim_fmt()];
+    if !status.tasks.is_empty() {
+        tables.push(tasks(&status.tasks));
+    }
+    if !status.follows.is_empty() {
+        tables.push(super::follow::overview(&status.follows));
+    }
+    let gap = if tables.len() > 1 { "\n" } else { "" };
+    let tables = tables.join("\n\n");
+    let verdict = status.sentence();
+    let empty = if status.is_empty { "The registry is empty: it has no images and no accounts yet.\n" } else { "" };
+    let problems = String::from_iter(status.problems.iter().map(problem));
+    if is_fitted() {
+        return format!("{verdict}\n{empty}\n{tables}{problems}");
+    }
     let leader = status.leader.as_ref().map_or("none", |leader| &leader.name);
-    let heads = ["name", "id", "role", "zone", "url", "version", "lag", "blob files", "missing", "secret", "state"];
-    let mut table = table(heads);
-    table.add_rows(status.nodes.iter().map(row));
-    let follows = if status.follows.is_empty() {
-        String::new()
-    } else {
-        format!("\n{}\n\n", super::follow::overview(&status.follows))
-    };
-    let empty = "The registry is empty: it has no images and no accounts yet.\n";
-    format!(
-        "cluster {}  leader {leader}  revision {}  level {}\n{}\n{}{follows}{}{}{}",
-        status.cluster_id,
-        status.commit_index,
-        status.level,
-        table.trim_fmt(),
-        tasks(&status.tasks),
-        if status.is_empty { empty } else { "" },
-        status.sentence(),
-        status.problems.iter().map(problem).collect::<String>()
-    )
+    let ClusterStatus { cluster_id, commit_index, level, .. } = status;
+    let cluster = format!("cluster {cluster_id}  leader {leader}  revision {commit_index}  level {level}");
+    format!("{cluster}\n{tables}\n{gap}{empty}{verdict}{problems}")
 }
 
 fn row(node: &NodeStatus) -> [String; 11] {
@@ -162,11 +167,11 @@ fn problem(problem: &Problem) -> String {
 }
 
 fn tasks(tasks: &[TaskStatus]) -> String {
-    let mut table = table(["task", "node", "last success", "last failure", "last error"]);
+    let mut table = table(["task", "node", "last success", "last failure", "last error"]).optional(&["last failure"]);
     for TaskStatus { node, name, last_success, last_failure, last_error } in tasks {
         let [success, failure, error] =
             [last_success, last_failure, last_error].map(|text| text.as_deref().unwrap_or("-"));
         table.add_row([name, node, success, failure, error]);
     }
-    if tasks.is_empty() { String::new() } else { format!("\n{}\n\n", table.trim_fmt()) }
+    table.trim_fmt()
 }

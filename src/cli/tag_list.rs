@@ -12,7 +12,7 @@ use super::options::Format;
 use crate::api::inspection::{BriefTags, DescribedTag, DescribedTags};
 use crate::client::api::Node;
 use crate::process::progress::{Amount, ProgressBar};
-use crate::registry::image::{ImageName, ShortDigest};
+use crate::registry::image::ImageName;
 use crate::terminal::output::{say, say_empty, table};
 use crate::values::version::Version;
 
@@ -25,7 +25,7 @@ pub(super) struct List {
     #[arg(value_parser = image_names::local)]
     repository: ImageName,
 
-    /// Also print the digest, size, time, pusher, pulls of the last 30 days and signature of each image, newest first. Leaves out the tags of signatures
+    /// Also print the signature, digest, size, time, pusher and pulls of the last 30 days of each image, newest first. Leaves out the tags of signatures
     #[arg(short, long)]
     long: bool,
 
@@ -141,13 +141,15 @@ impl List {
             TagOrder::Version => tags.sort_by_cached_key(|one| Reverse(Version::of(&one.tag))),
         }
         self.format.show(&DescribedTags { repository: repository.to_string(), tags }, |all| {
-            let mut table = table(["tag", "digest", "size", "pushed", "by", "pulls", "signature", ""]);
+            let mut table = table(["tag", "digest", "size", "pushed", "by", "pulls", "signature", ""])
+                .verdict(&["signature", ""])
+                .optional(&["pulls", "by", "size"]);
             for DescribedTag { tag, digest, bytes, pushed, pushed_by, signature, is_blocked, pulls, .. } in &all.tags {
                 let size = bytes.map_or("-".to_owned(), |bytes| ByteSize(bytes).to_string());
                 let by = if pushed_by.is_empty() { "-" } else { pushed_by };
                 let pulls = pulls.to_string();
                 let note = if *is_blocked { "blocked" } else { "" };
-                table.add_row([&**tag, &ShortDigest::text_of(digest), &size, pushed, by, &pulls, signature, note]);
+                table.add_row([&**tag, &digest.to_string(), &size, pushed, by, &pulls, signature, note]);
             }
             table.trim_fmt()
         })

@@ -5,7 +5,6 @@ use bytesize::ByteSize;
 use reqwest::Method;
 
 use super::options::Query;
-use crate::registry::image::ShortDigest;
 use crate::registry::maintenance::{UnusedImages, UnusedList};
 use crate::terminal::output::{counted, say_empty, say_json, table};
 
@@ -33,11 +32,11 @@ pub(super) async fn print(query: &Query, pattern: Option<&str>) -> anyhow::Resul
 }
 
 fn text(list: &UnusedList) -> String {
-    let mut table = table(["repository", "digest", "tags", "size", "last push", "last pull"]);
+    let mut table = table(["repository", "digest", "tags", "size", "last push", "last pull"]).optional(&["last push"]);
     for image in &list.images {
         table.add_row([
             image.repository.clone(),
-            ShortDigest::text_of(&image.digest),
+            image.digest.to_string(),
             if image.tags.is_empty() { "-".to_owned() } else { image.tags.join(",") },
             ByteSize(image.bytes).to_string(),
             image.pushed.clone(),

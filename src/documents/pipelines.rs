@@ -205,7 +205,7 @@ impl PipelineRun<'_> {
         }
         Ok(plan.deleted.iter().find(|name| is_default(name)).map(|name| {
             format!(
-                "this would delete {name}, which the source {source} has had so far and the whole registry depends on"
+                "this would delete {name}, which the whole registry depends on, because the source {source} no longer has it"
             )
         }))
     }

@@ -25,7 +25,7 @@ use crate::process::config::Config;
 
 /// Goes with the warnings about retention rules, which mostly suggest a wider pattern.
 const WIDER_RETENTION: &str =
-    "a rule for more repositories deletes more tags: try a correction with `flotilla retention plan -f FILE` first";
+    "a corrected pattern may delete more tags: try it first with `flotilla retention plan -f FILE`";
 
 /// What a request says about its documents.
 #[derive(Clone, Copy, Default)]

@@ -373,9 +373,9 @@ impl Policy {
                 exception.images.iter().flatten().any(|image| image.tag.is_some() && image.digest.is_none());
             if names_tag && matches!(rule.verb, CompiledVerb::Approve) {
                 warnings.push(format!(
-                    "rule {}, {exception}: an exception for a tag does not stop the same image under its digest or another \
+                    "{}, {exception}: an exception for a tag does not stop the same image under its digest or another \
                      tag; to stop the image itself, except its digest, or block it",
-                    rule.name
+                    rule_in_words(&rule.name)
                 ));
             }
         }
@@ -388,9 +388,9 @@ impl Policy {
         for rule in self.rules.iter() {
             if !self.requires_scans() && rule.demands().iter().any(|demand| short_type(&demand.kind) == "vuln") {
                 warnings.push(format!(
-                    "rule {}: `attested` accepts a scan with any findings, and of any one platform; to deny vulnerable \
+                    "{}: `attested` accepts a scan with any findings, and of any one platform; to deny vulnerable \
                      images, require `scanned`",
-                    rule.name
+                    rule_in_words(&rule.name)
                 ));
             }
         }
@@ -411,6 +411,11 @@ impl Policy {
     pub(crate) fn selects(&self, namespace: &str) -> bool {
         self.namespaces.iter().any(|pattern| pattern.is_match(namespace))
     }
+}
+
+/// How a sentence calls a rule: `rule NAME`, or `rules[N]` if it has no name.
+pub(crate) fn rule_in_words(name: &str) -> String {
+    if name.starts_with("rules[") { name.to_owned() } else { format!("rule {name}") }
 }
 
 impl CompiledRule {

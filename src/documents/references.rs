@@ -203,7 +203,7 @@ impl Defined {
         let Some(document) = &references.delegated else { return Vec::new() };
         let paths = Vec::from_iter(self.after(format!("path:{document}:")));
         let Some(first) = paths.first() else {
-            return vec!["it has no effect until the document without a name lists it in `delegations`".to_owned()];
+            return vec!["it has no effect until the default document lists it in `delegations`".to_owned()];
         };
         let outside = references.repositories.iter().filter(|(_, it)| !paths.iter().any(|path| is_within(it, path)));
         outside

@@ -46,7 +46,7 @@ fn reasons(explanation: &Explanation) -> Vec<String> {
             let summary = capitalized(&signature.summary);
             reasons.push(match &signature.objection {
                 Some(reason) => format!("{summary}: no {}, because {reason}", demand.demand),
-                None => format!("{summary}: it counts"),
+                None => format!("{summary}: it meets the requirement"),
             });
         }
     }

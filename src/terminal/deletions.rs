@@ -24,7 +24,7 @@ pub(crate) fn rest(plan: &RetentionPlan) -> String {
     if plan.untagged_total == 0 {
         return pause;
     }
-    let mut table = table(["repository", "image without a tag", "since", "deleted after"]);
+    let mut table = table(["repository", "image without a tag", "since", "deleted after"]).optional(&["since"]);
     for one in &plan.untagged {
         table.add_row([&one.repository, &one.digest, &one.untagged_since, &one.due_at]);
     }
@@ -52,16 +52,16 @@ pub(crate) fn why_tags_stay(coverage: RetentionCoverage) -> String {
                 .to_owned();
         }
         0 => {
-            return "The rules match no repository yet, so there is nothing to delete. If you expected one: `ci` is one \
-                    repository, `ci/**` is all below it, and those that follow another site or await `flotilla retention confirm` do not count."
+            return "The rules match no repository yet. Check the patterns: `ci` is one repository, and `ci/**` is all below \
+                    it. Rules skip repositories that follow another site or await `flotilla retention confirm`."
                 .to_owned();
         }
         1 => "1 repository".to_owned(),
         count => format!("{count} repositories"),
     };
     format!(
-        "The rules match {repositories}, where each tag is kept by a `keep_` field, or is immutable, blocked or in use. A \
-         new `keep_pulled` keeps all tags until its time has passed once."
+        "The rules match {repositories}, but each tag there is kept by a rule, or is immutable, blocked or in use. If you \
+         have just added `keep_pulled`, note that it counts all tags as pulled at that time."
     )
 }
 
@@ -82,7 +82,7 @@ fn tags(plan: &RetentionPlan) -> String {
     if plan.total == 0 {
         return no_tags(plan);
     }
-    let mut table = table(["repository", "tag", "digest", "last moved", "reason"]);
+    let mut table = table(["repository", "tag", "digest", "last moved", "reason"]).optional(&["digest", "last moved"]);
     for one in &plan.tags {
         table.add_row([&one.repository, &one.tag, &one.digest, &one.moved_at, &one.reason]);
     }

@@ -7,3 +7,4 @@ pub(crate) mod deletions;
 pub(crate) mod input;
 pub(crate) mod output;
 pub(crate) mod progress;
+mod table;

@@ -1,14 +1,13 @@
 //! What commands print: lines, tables and errors. No other file prints, so that all foreign text is [`escape`]d.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::io::{BufRead, IsTerminal as _, Write as _};
-use std::os::fd::AsFd as _;
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use comfy_table::presets;
 use parking_lot::Mutex;
 use rustix::fs::FileType;
 use serde::Serialize;
@@ -16,9 +15,10 @@ use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
+pub(crate) use super::table::{facts, is_fitted, table, time};
+use crate::values::escape;
 pub(crate) use crate::values::text::counted;
 use crate::values::url::without_logins;
-use crate::values::{escape, timestamp};
 
 /// Whether standard output is reserved for JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
@@ -57,46 +57,20 @@ pub(crate) fn reserve_for_json() {
     IS_JSON.store(true, Ordering::Relaxed);
 }
 
-/// A time in RFC 3339 format as tables show it: in UTC and to the second, so that it is one word and options accept it. Any other
-/// text stays as it is.
-pub(crate) fn time(text: &str) -> String {
-    if timestamp::parse(text).is_some() { format!("{text:.19}Z") } else { text.to_owned() }
-}
-
-/// A table without lines between its cells.
-pub(crate) fn table<const N: usize>(heads: [&str; N]) -> Table {
-    let mut table = comfy_table::Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header(heads);
-    Table(table)
-}
-
-/// A table in which each row is one line. A cell that is a time gets the format of [`time`].
-pub(crate) struct Table(comfy_table::Table);
-
-impl Table {
-    pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item: Display>) {
-        self.0.add_row(cells.into_iter().map(|cell| escape::line(&time(&cell.to_string())).into_owned()));
-    }
-
-    pub(crate) fn add_rows(&mut self, rows: impl Iterator<Item: IntoIterator<Item: Display>>) {
-        rows.for_each(|row| self.add_row(row));
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Its text, without spaces at the ends of the lines.
-    pub(crate) fn trim_fmt(&self) -> String {
-        self.0.trim_fmt()
+/// From now on, tables fit the terminal, if text for people goes to one.
+pub(crate) fn fit_tables() {
+    let is_json = IS_JSON.load(Ordering::Relaxed);
+    let width = if is_json { terminal_width(std::io::stderr()) } else { terminal_width(std::io::stdout()) };
+    if let Some(width) = width {
+        super::table::fit_to(width);
     }
 }
 
-impl Display for Table {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(out)
-    }
+/// `None` if the stream is not a terminal.
+fn terminal_width(stream: impl AsFd) -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(stream).ok()?;
+    // A terminal without a window has no size.
+    Some(if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) })
 }
 
 /// Prints one line to standard output. Line ends in it are escaped.
@@ -203,9 +177,8 @@ fn write_stderr(text: &str) {
 
 /// How many columns a status line may have; `None` unless standard error is a terminal that can redraw one.
 pub(super) fn status_line_width() -> Option<usize> {
-    let size = rustix::termios::tcgetwinsize(std::io::stderr()).ok()?;
-    // A terminal without a window has no size. The last column would wrap the line.
-    let width = if size.ws_col == 0 { 80 } else { usize::from(size.ws_col) } - 1;
+    // The last column would wrap the line.
+    let width = terminal_width(std::io::stderr())? - 1;
     std::env::var_os("TERM").is_none_or(|name| name != "dumb").then_some(width)
 }
 

@@ -117,7 +117,7 @@ fn each_engine_is_where_the_layout_says() -> Result<()> {
 type Module = Vec<String>;
 
 /// The code of each module of a crate, without its tests.
-fn modules(folder: &str) -> Result<BTreeMap<Module, String>> {
+pub(crate) fn modules(folder: &str) -> Result<BTreeMap<Module, String>> {
     let src = root().join(folder);
     let mut found = BTreeMap::new();
     for file in sources(&src)? {
@@ -365,7 +365,15 @@ fn only_the_image_module_and_the_strict_parser_read_the_fields_of_manifests() ->
 fn commands_only_print_through_the_functions_that_escape() -> Result<()> {
     // The records of the audit log, the output of the drill's own command, the mode of a secret's file, one fixed
     // sentence, and the log.
-    let accepted = ["access/audit/writer", "cli/secret", "lib", "process/log", "terminal/output", "tools/drill/run"];
+    let accepted = [
+        "access/audit/writer",
+        "cli/secret",
+        "lib",
+        "process/log",
+        "terminal/output",
+        "terminal/table",
+        "tools/drill/run",
+    ];
     let prints = |code: &str| {
         let code = code.replace("().is_terminal()", "");
         ["print!(", "println!(", "io::stdout()", "io::stderr()", "(stdout()", "(stderr()", "comfy_table"]

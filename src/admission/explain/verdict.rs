@@ -1,7 +1,7 @@
 //! The verdict in words, as commands, pages and promotions show it.
 
 use super::{Effect, Explanation, FindingExplanation, PolicyExplanation};
-use crate::documents::policy::Mode;
+use crate::documents::policy::{Mode, rule_in_words};
 
 impl Explanation {
     /// Whether the image may run, with the most important objection. It follows the name of the image in a sentence.
@@ -61,9 +61,9 @@ pub(crate) fn coverage<'a>(namespace: &str, policies: impl Iterator<Item = (&'a 
 
 /// A finding in a few words, with its rule.
 fn objection(FindingExplanation { rule, summary, .. }: &FindingExplanation) -> String {
-    match rule {
-        Some(rule) if summary == "denied" => format!("rule {rule} forbids it"),
-        Some(rule) => format!("{summary} (rule {rule})"),
+    match rule.as_deref().map(rule_in_words) {
+        Some(rule) if summary == "denied" => format!("{rule} forbids it"),
+        Some(rule) => format!("{summary} ({rule})"),
         None => summary.clone(),
     }
 }

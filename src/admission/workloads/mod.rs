@@ -163,7 +163,7 @@ impl RunningWorkloads {
         let message = if self.config.kubeconfig.is_some() {
             "this node cannot use its `kubeconfig`: its log says why; correct the file, and restart the node"
         } else {
-            "this node does not know a Kubernetes cluster: install it with the chart, set `kubeconfig`, or add a reporter"
+            "the registry is not connected to a Kubernetes cluster: install it with the chart, set `kubeconfig`, or add a reporter"
         };
         self.kubernetes.as_ref().ok_or_else(|| HttpError::not_found(Code::Unsupported, message))
     }

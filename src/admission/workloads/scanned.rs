@@ -15,7 +15,7 @@ use crate::admission::decide::scans::{ImageScans, ScanCheck};
 use crate::admission::decide::{Facts as _, Subject, covers, exceptions_for, known};
 use crate::admission::lookups::Lookups;
 use crate::admission::state::AsOf;
-use crate::documents::policy::{CompiledVerb, Policy};
+use crate::documents::policy::{CompiledVerb, Policy, rule_in_words};
 use crate::documents::scan_limit::ScanLimit;
 use crate::http::error::{HttpError, blocking_http};
 use crate::kubernetes::survey::{Survey, WebhookReach};
@@ -228,7 +228,7 @@ impl PolicyReach {
         }
         if !self.namespaces.iter().any(|namespace| policy.selects(namespace)) {
             return vec![format!(
-                "namespaces: it matches none that has workloads and is checked; these are {}",
+                "it applies to no workload yet, because `namespaces` matches none of the checked namespaces with workloads: {}",
                 first_of(&Vec::from_iter(&self.namespaces), NAMED_MAX)
             )];
         }
@@ -239,7 +239,10 @@ impl PolicyReach {
                 && !self.rules.contains(&number)
                 && warnings.len() < NAMED_MAX
             {
-                warnings.push(format!("rule {}: it matches no image in use; `flotilla running` lists them", rule.name));
+                warnings.push(format!(
+                    "{} matches no image in use; `flotilla running` lists them",
+                    rule_in_words(&rule.name)
+                ));
             }
         }
         if !self.movable.is_empty() {

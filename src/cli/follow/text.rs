@@ -6,14 +6,12 @@ use std::time::Duration;
 use flotilla_raft::names::SCANS;
 
 use crate::api::follows::FollowList;
-use crate::registry::image::ShortDigest;
 use crate::registry::other_clusters::replicas::ReplicaStatus;
 use crate::second_site::{FollowState, FollowStatus, OnlyHere};
 use crate::terminal::output::{counted, table, time};
 use crate::values::timestamp::duration;
 
-pub(super) const NO_DOCUMENT: &str =
-    "This site does not follow another one: apply a document with `kind: follow`. To switch sites, each needs one";
+pub(super) const NO_DOCUMENT: &str = "This site does not follow another one: apply a document with `kind: follow`. For a switchover, both sites need one";
 
 /// The most repositories in the pattern of one suggested export. The pattern becomes part of a URL.
 const EXPORTED_MAX: usize = 10;
@@ -175,13 +173,13 @@ pub(super) fn losses(found: &OnlyHere) -> String {
         for tag in &tags {
             let mut notes = Vec::new();
             if tag.is_outdated {
-                notes.push("it had this image, and has changed the tag since".to_owned());
+                notes.push("the other site had this image, and has moved the tag since".to_owned());
             }
             if let Some(rule) = &tag.immutable {
-                notes.push(format!("immutable here (rule '{rule}'), and changed all the same"));
+                notes.push(format!("immutable here (rule '{rule}'), but following changes it anyway"));
             }
-            let at_source = tag.at_source.as_ref().map_or("missing".to_owned(), ShortDigest::text_of);
-            table.add_row([tag.name.clone(), ShortDigest::text_of(&tag.digest), at_source, notes.join("; ")]);
+            let at_source = tag.at_source.map_or("missing".to_owned(), |digest| digest.to_string());
+            table.add_row([tag.name.clone(), tag.digest.to_string(), at_source, notes.join("; ")]);
         }
         lines.push(table.trim_fmt());
     }

@@ -103,8 +103,9 @@ impl Explain {
                 if signatures.is_empty() { ": the image has no signatures here" } else { "" }
             ));
             for SignatureExplanation { manifest, summary, objection, signer } in signatures {
-                let verdict =
-                    objection.as_ref().map_or("counts".to_owned(), |reason| format!("does not count: {reason}"));
+                let verdict = objection
+                    .as_ref()
+                    .map_or("meets this requirement".to_owned(), |reason| format!("does not count: {reason}"));
                 lines.push(format!("  {summary}: {verdict}\n    in {manifest}"));
                 missing_signers.extend(signer);
             }

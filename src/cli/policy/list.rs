@@ -20,7 +20,7 @@ pub(super) async fn print(query: &Query) -> anyhow::Result<()> {
         return say_empty(&found, query.json, reason);
     }
 
-    let mut table = table(["name", "mode", "revision", "since"]);
+    let mut table = table(["name", "mode", "revision", "since"]).internal(&["revision"]);
     for version in &mut found.versions {
         let text = take_text(&query.node, version, found.revision).await?;
         let mode = match Policy::parse(&text, version.revision) {

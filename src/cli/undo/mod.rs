@@ -104,7 +104,7 @@ impl Undo {
             ));
         }
         if !report.documents.is_empty() || report.leftovers.iter().any(|leftover| leftover.command.is_some()) {
-            complain("warning: the rest of what the account has made stays active until you run the commands above");
+            complain("warning: the undo is not complete until you have run the commands above");
         }
         self.format.report(&report)?;
         blocked.context("the undo is done, but not all images are blocked: run this again")

@@ -2,7 +2,6 @@
 
 use flotilla_storage::Digest;
 
-use crate::registry::image::ShortDigest;
 use crate::registry::undo::{PushedKind, PushedManifest, UndoReport};
 use crate::terminal::output::{counted, table};
 
@@ -26,14 +25,13 @@ const DONE: SummaryVerbs =
 
 /// All parts of a plan, and a summary.
 pub(super) fn plan(report: &UndoReport) -> String {
-    let digest = |digest: Option<Digest>| digest.as_ref().map_or("deleted".to_owned(), ShortDigest::text_of);
+    let digest = |digest: Option<Digest>| digest.map_or("deleted".to_owned(), |digest| digest.to_string());
     let tags = report.tags.iter().map(|tag| {
         let to = if tag.from == tag.to { "its earlier place in the order".to_owned() } else { digest(tag.to) };
         [tag.name(), digest(tag.from), to]
     });
     let others = [(&report.repositories, "restored"), (&report.removed, "deleted"), (&report.restored, "restored")];
-    let others =
-        others.into_iter().flat_map(|(names, fate)| names.iter().map(|name| [shortened(name), fate.to_owned()]));
+    let others = others.into_iter().flat_map(|(names, fate)| names.iter().map(|name| [name.clone(), fate.to_owned()]));
     let documents = report.documents.iter().map(|one| {
         let note = one.changed_since_by.as_ref().map(|other| format!("# also takes back a later change by {other}"));
         [one.document.clone(), one.command.clone(), note.unwrap_or_default()]
@@ -61,10 +59,10 @@ pub(super) fn plan(report: &UndoReport) -> String {
 pub(super) fn conflicts(report: &UndoReport) -> String {
     let mut rows = Vec::new();
     for one in &report.leftovers {
-        rows.push([shortened(&one.name), one.reason.clone(), one.command.clone().unwrap_or_default()]);
+        rows.push([one.name.clone(), one.reason.clone(), one.command.clone().unwrap_or_default()]);
     }
     let limit = rows.len() + FINDINGS_MAX;
-    rows.extend(report.conflicts.iter().map(|one| [shortened(&one.name), one.reason.clone(), String::new()]));
+    rows.extend(report.conflicts.iter().map(|one| [one.name.clone(), one.reason.clone(), String::new()]));
     let has_commands = report.leftovers.iter().any(|one| one.command.is_some());
     section(["left alone", "why", if has_commands { "what to run" } else { "" }], rows, limit)
 }
@@ -103,17 +101,12 @@ fn pushed(all: &[PushedManifest]) -> String {
     images.sort_by_key(|one| (one.used_by.is_empty(), one.tags.is_empty()));
     let limit = images.iter().filter(|one| !one.used_by.is_empty()).count().clamp(CHANGES_MAX, FINDINGS_MAX);
     let row = |one: &PushedManifest| {
-        let name = format!("{}@{}", one.repository, ShortDigest::text_of(&one.digest));
+        let name = format!("{}@{}", one.repository, one.digest);
         let note = if one.is_copy { "a copy, so it is not blocked" } else { "" };
         let tags = if one.tags.is_empty() { "none".to_owned() } else { one.tags.join(", ") };
         [name, tags, one.used_by.join(", "), note.to_owned()]
     };
     section(["pushed image", "tags after the undo", "used by", ""], images.into_iter().map(row).collect(), limit)
-}
-
-fn shortened(name: &str) -> String {
-    let parts = name.split_once('@').and_then(|(repository, digest)| Some((repository, digest.parse().ok()?)));
-    parts.map_or(name.to_owned(), |(repository, digest)| format!("{repository}@{}", ShortDigest::text_of(&digest)))
 }
 
 /// A table and an empty line; nothing if there are no rows.

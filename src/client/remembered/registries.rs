@@ -117,7 +117,7 @@ impl Registries {
         let Some(known) = self.named(address) else {
             let name = address.name();
             let url = address.origin();
-            bail!("{name} is not remembered: see `flotilla registry list`, or run `flotilla login {url}`")
+            bail!("you have not logged in to {name}: see `flotilla registry list`, or run `flotilla login {url}`")
         };
         Ok(known)
     }

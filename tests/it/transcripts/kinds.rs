@@ -109,7 +109,7 @@ fn shared_options_may_come_first() -> Result<()> {
         "env -u FLOTILLA_URL flotilla --url $FLOTILLA_URL tag list app",
         "flotilla --json tag list app",
         "flotilla tag list app -o json",
-        "flotilla tag list app -o wide",
+        "flotilla tag list app -o name",
         "flotilla auth status",
     ])
 }

@@ -10,7 +10,7 @@ fn the_help_groups_the_commands() -> Result<()> {
 }
 
 #[test]
-fn the_help_of_a_command_sets_connection_options_apart() -> Result<()> {
+fn the_help_of_a_command_only_names_the_shared_options() -> Result<()> {
     Transcript::offline().record(&["flotilla audit -h"])
 }
 

@@ -83,12 +83,16 @@ fn warn_of_untagged(other: &OtherRegistry, running: &anyhow::Result<RunningImage
     let beginning = format!("warning: {other} cannot list untagged images");
     match running {
         Ok(running) => {
-            console.warn(&format!("{beginning}, so of these, only those that `flotilla running` names are copied"));
+            console
+                .warn(&format!("{beginning}, so an image without a tag is only copied if `flotilla running` lists it"));
             running.warnings.iter().for_each(|warning| console.warn(&format!("note: {warning}")));
         }
-        Err(error) => console.warn(&format!(
-            "{beginning}, so those that are only pinned by digest stay behind. It is not known which run: {error:#}"
-        )),
+        Err(error) => {
+            console.warn(&format!(
+                "{beginning}, so images without a tag are not copied, even if a pod uses one by its digest"
+            ));
+            console.warn(&format!("note: to copy those that pods use, `flotilla running` has to work: {error:#}"));
+        }
     }
 }
 
