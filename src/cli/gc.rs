@@ -164,7 +164,7 @@ fn nothing_unused(plan: &GcPlan) -> &'static str {
 
 fn unused_table<'a>(unused: impl IntoIterator<Item = &'a GcCandidate>) -> String {
     let mut table =
-        table(["kind", "repository", "digest", "unused since", "deleted after"]).optional(&["unused since"]);
+        table(["kind", "repository", "digest", "unused since", "deleted after"]).optional(&["unused since", "kind"]);
     for one in unused {
         let kind = format!("{:?}", one.kind).to_lowercase();
         let repository = one.repository.as_deref().unwrap_or_default();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::terminal::output::table;
+use crate::terminal::output::{is_fitted, table};
 use crate::values::timestamp::duration;
 
 /// The maximum number of examples for each kind of problem.
@@ -160,6 +160,12 @@ impl fmt::Display for Report {
                     .map_or("-".to_owned(), |Latency { p50_ms, p99_ms }| format!("{}/{}", time(*p50_ms), time(*p99_ms)))
             });
             table.add_row([kind, &ok.to_string(), &failed.to_string(), &unknown.to_string(), &before, &during, &after]);
+        }
+        if is_fitted() {
+            // Together they are too wide, and a drill is not run again just to see the rest.
+            let counts = table.internal(&["p50/p99 before", "during", "after"]);
+            writeln!(out, "\n{}", counts.trim_fmt())?;
+            table = counts.internal(&["ok", "failed", "unknown"]);
         }
         writeln!(out, "\n{}\n", table.trim_fmt())?;
         self.requests.iter().try_for_each(|requests| write!(out, "{requests}"))?;
