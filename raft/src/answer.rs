@@ -54,6 +54,15 @@ pub struct Collected {
     pub more: bool,
 }
 
+/// When a quota will have room again, although its allowance for deleted images is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExpectedRoom {
+    /// When enough deleted images will have expired, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The size of the images that have to be deleted as well, in bytes.
+    pub to_delete_bytes: u64,
+}
+
 /// Describes the revision of a document for a message. Revision 0 means that the document does not exist.
 fn describe_revision(revision: u64) -> String {
     if revision == 0 { "does not exist yet".to_owned() } else { format!("is at revision {revision}") }
@@ -177,6 +186,10 @@ pub enum Refusal {
         used_bytes: u64,
         /// The size of the refused content, in bytes.
         needed_bytes: u64,
+        /// Set if no deletion can make the room now. That takes a search, so apply leaves it to the node that reports the
+        /// refusal.
+        #[serde(skip)]
+        expected_room: Option<ExpectedRoom>,
     },
     /// A blocked manifest is kept as evidence.
     #[error("{block} keeps a manifest in the repository as evidence: an administrator must lift it first")]

@@ -330,6 +330,23 @@ pub enum Command {
     },
     /// Adds what a cache assumes, or what a backup or another site knows. From level 11 on.
     AddCacheNotes(CacheNotes),
+    /// Continues to count what the repositories of new quotas hold. From level 11 on.
+    CountQuotas,
+    /// Gives the copy of a repository tags of its original, and the past of some manifests. From level 11 on.
+    CopyHistory(Box<HistoryCopy>),
+}
+
+/// The parameters of a [`Command::CopyHistory`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryCopy {
+    /// The original repository.
+    pub from: RepositoryName,
+    /// The copy, which holds the manifests already.
+    pub to: RepositoryName,
+    /// The tags that are copied, with their pushers and their places in the order of pushes.
+    pub tags: Vec<Tag>,
+    /// The manifests that get the ages and last pulls of their originals.
+    pub manifests: Vec<Digest>,
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -542,6 +559,8 @@ impl Command {
             Self::RecordVisibility { .. } => "record-visibility",
             Self::EndSession { .. } => "end-session",
             Self::AddCacheNotes(_) => "add-cache-notes",
+            Self::CountQuotas => "count-quotas",
+            Self::CopyHistory(_) => "copy-history",
         }
     }
 
@@ -552,6 +571,8 @@ impl Command {
             Self::RaiseLevel { .. } | Self::PlaceNode { .. } | Self::DrainNode { .. } => level::FIRST,
             Self::RecordVisibility { .. } | Self::AddCacheNotes(_) => level::PRIVATE_CACHES,
             Self::EndSession { .. } => level::LOGOUTS,
+            Self::CountQuotas => level::DISTINCT_QUOTAS,
+            Self::CopyHistory(_) => level::COPIED_HISTORY,
             Self::Found { .. }
             | Self::LinkBlob { .. }
             | Self::MountBlob { .. }
@@ -664,6 +685,7 @@ impl Command {
             | Self::RecordVisibility { .. }
             | Self::EndSession { .. }
             | Self::ChangeClock(_)
+            | Self::CountQuotas
             | Self::EvictManifest { .. } => 0,
             Self::Undo(steps) | Self::UndoIfUnchanged(_, steps) | Self::UndoAsOwner(steps) => {
                 steps.len() * TAG_CHANGE_BYTES
@@ -674,6 +696,7 @@ impl Command {
             }
             Self::ReleaseBlobs(blobs) => blobs.len() * PULLED_BYTES,
             Self::AddCacheNotes(notes) => notes.count() * PULLED_BYTES,
+            Self::CopyHistory(copy) => (copy.tags.len() + copy.manifests.len()) * PULLED_BYTES,
         }
     }
 
@@ -738,6 +761,8 @@ impl Command {
             | Self::AddCacheNotes(_)
             | Self::ChangeClock(_)
             | Self::RequestReports
+            | Self::CountQuotas
+            | Self::CopyHistory(_)
             | Self::EvictManifest { .. } => None,
         }
     }

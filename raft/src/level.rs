@@ -129,6 +129,12 @@ pub const TAKE_OVER_NOTICES: u32 = 11;
 /// Lists take the annotations of a large referrer from its manifest, so the log only needs their beginnings.
 pub const LARGE_REFERRERS: u32 = 11;
 
+/// A quota counts each digest once, and treats the untagged images that a rule deletes like deleted ones.
+pub const DISTINCT_QUOTAS: u32 = 11;
+
+/// The copy of a repository can get the tags, ages and last pulls of its original.
+pub const COPIED_HISTORY: u32 = 11;
+
 /// The levels that a release supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {

@@ -60,10 +60,10 @@ mod wire_tests;
 
 pub use actor::Actor;
 pub use annotations::Annotations;
-pub use answer::{Answer, Collected, Outcome, Refusal};
+pub use answer::{Answer, Collected, ExpectedRoom, Outcome, Refusal};
 pub use command::{
-    Body, Command, Condition, DocumentChange, DocumentCondition, ManifestPut, Proposal, Pulled, TagChange, TagRollback,
-    UnchangedRepository, UndoAction, UndoStep,
+    Body, Command, Condition, DocumentChange, DocumentCondition, HistoryCopy, ManifestPut, Proposal, Pulled, TagChange,
+    TagRollback, UnchangedRepository, UndoAction, UndoStep,
 };
 pub use command::{CacheNotes, Sighting, UpstreamVisibility};
 pub use consensus::{
@@ -86,7 +86,9 @@ pub use records::{
     RepositoryDeletion, RepositorySize, TagPush, TagRecord, TagVersion, TotalSize,
 };
 pub use registry::{BlockedUsesVersion, Holding, PostponedManifest, Registry, Replicas, Untagged, Whereabouts};
+pub use registry::{FreedContent, PathSpace, RoomGain, Space};
 pub use sharing::Sharing;
 pub use state_machine::logouts::Logouts;
+pub use state_machine::quotas::QuotaContent;
 pub use state_machine::{BLOCKS_MAX, DELEGABLE_MAX, DOCUMENTS_MAX, DocumentRoom, OWNED_MAX, VERSIONS_MAX};
 pub use tasks::{LONG_ROUND, RoundFailure, SHORT_ROUND, Task, TaskRecord, Tasks};

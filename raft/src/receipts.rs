@@ -66,6 +66,7 @@ fn is_bookkeeping(command: &Command) -> bool {
             | Command::MoveCursor { .. }
             | Command::ChangeReport(_)
             | Command::ChangeReplicas(_)
+            | Command::CountQuotas
             | Command::RequestReports
     )
 }

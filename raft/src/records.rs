@@ -41,6 +41,11 @@ impl TagRecord {
         TagPush { time_ms: self.time_ms, revision: self.pushed_revision(), actor: self.actor.clone() }
     }
 
+    /// Whether this tag comes after another one in the order of pushes.
+    pub fn is_newer_than(&self, other: &Self) -> bool {
+        (self.time_ms, self.pushed_revision()) > (other.time_ms, other.pushed_revision())
+    }
+
     /// The revision of [`TagRecord::push`].
     pub fn pushed_revision(&self) -> u64 {
         self.restored_from.unwrap_or(self.revision)
@@ -359,6 +364,9 @@ pub struct RepositorySize {
     /// When an image was last pushed, in milliseconds since the Unix epoch. 0 if that was at level 2 or lower.
     #[serde(deserialize_with = "wire::added", skip_serializing_if = "wire::is_default")]
     pub pushed_ms: u64,
+    /// The part of `bytes` that only deleted images need. It has a row of its own, which only lists of sizes read.
+    #[serde(skip)]
+    pub deleted_bytes: u64,
 }
 
 /// The contents of a document from one revision on.

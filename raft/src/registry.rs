@@ -12,9 +12,12 @@ mod listings;
 mod other_clusters;
 mod past;
 mod pulls;
+mod quotas;
 mod replicas;
 mod restores;
+mod room;
 mod sizes;
+mod space;
 mod verify;
 mod walks;
 
@@ -38,6 +41,8 @@ pub use blob_uses::BlockedUsesVersion;
 pub use follows::PostponedManifest;
 pub use garbage::{Holding, Untagged, Whereabouts};
 pub use replicas::Replicas;
+pub use room::{FreedContent, RoomGain};
+pub use space::{PathSpace, Space};
 
 /// A page of the digests that are stored as files.
 #[derive(Debug, Clone, PartialEq, Eq)]

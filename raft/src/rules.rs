@@ -4,7 +4,7 @@
 mod glob;
 mod quota;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_storage::planted::Bug;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::names::{RepositoryName, Tag};
 pub use glob::{GlobError, GlobMatcher, glob, regex};
 use quota::QuotaIndex;
-pub use quota::{QUOTA_DEPTH, Quota};
+pub use quota::{BELOW, QUOTA_DEPTH, Quota};
 
 /// How long changes and earlier versions of tags are kept by default, in milliseconds: a week.
 const HISTORY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -312,6 +312,12 @@ impl Rules {
     /// Whether untagged manifests of any repository are deleted automatically.
     pub fn collects_untagged(&self) -> bool {
         !self.collect_untagged.is_empty() || !self.retained.is_empty()
+    }
+
+    /// The patterns of all rules that delete untagged manifests, each with the tags that it selects.
+    pub(crate) fn untagged_patterns(&self) -> BTreeSet<&str> {
+        let of_settings = self.collect_untagged.iter().map(|rule| rule.repositories.as_str());
+        of_settings.chain(self.retained.iter().map(|rule| rule.value.key.as_str())).collect()
     }
 
     /// When a manifest that has been untagged since `since_ms` is deleted, in milliseconds since the Unix epoch; `None`

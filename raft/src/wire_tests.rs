@@ -619,6 +619,32 @@ pub(crate) fn visibility_and_logout() -> Vec<Command> {
     ]
 }
 
+pub(crate) fn quota_and_copy_commands() -> Vec<Command> {
+    let copy = crate::HistoryCopy {
+        from: "library/redis".parse().expect("a name"),
+        to: "library/valkey".parse().expect("a name"),
+        tags: vec!["latest".parse().expect("a tag")],
+        manifests: vec![digest("m")],
+    };
+    vec![Command::CountQuotas, Command::CopyHistory(Box::new(copy))]
+}
+
+#[test]
+fn counts_of_quotas_and_copies_of_history_keep_their_form() {
+    use crate::state_machine::quota_counts::{CountedDigest, QuotaCount};
+    golden("commands-quota-copy", Kind::Entry, &quota_and_copy_commands());
+    let count = QuotaCount {
+        number: 1,
+        in_use_bytes: 2,
+        set_aside_bytes: 3,
+        largest_bytes: 4,
+        counted_until: vec![5],
+        reviewed_until: vec![6],
+    };
+    golden("row-quota-count", Kind::Row, &count);
+    golden("row-counted-digest", Kind::Row, &CountedDigest { size: 1, in_use: 2, set_aside: 3 });
+}
+
 #[test]
 fn visibilities_and_logouts_keep_their_form() {
     golden("commands-visibility-logout", Kind::Entry, &visibility_and_logout());
@@ -858,6 +884,7 @@ fn rows_of_state_keep_their_form() {
     let repository = RepositoryRecord { blobs: 3, manifests: 2, ..RepositoryRecord::default() };
     golden("row-repository", Kind::Row, &repository);
     let size = RepositorySize {
+        deleted_bytes: 0,
         bytes: 9,
         shared_bytes: 4,
         day: 20_000,

@@ -5,21 +5,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::error::HttpError;
 use crate::node::Node;
-use crate::registry::maintenance::PlannedDeletion;
+use crate::registry::maintenance::{FreedSpace, PlannedDeletion};
 use crate::registry::view::{Repository, View};
 
 /// The maximum size of a request body, in bytes.
 const BODY_MAX: u64 = 1 << 20;
 
-/// What speaks against a deletion.
+/// What speaks against a deletion, and what it frees.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct DeletionPreview {
-    /// Empty if nothing does. The words may change with any release.
+    /// Empty if nothing speaks against it. The words may change with any release.
     pub(crate) warnings: Vec<String>,
+    pub(crate) frees: Option<FreedSpace>,
 }
 
-/// Says whether a deletion concerns images that run or were pulled lately, or attachments of other images. Changes nothing.
+/// Says whether a deletion concerns images that run or were pulled lately, or attachments of other images, and what it frees.
+///
+/// Changes nothing.
 #[cfg_attr(test, utoipa::path(
     params(("repository" = String, Path, description = "The repository; may contain slashes")),
     request_body = PlannedDeletion,
@@ -32,14 +35,26 @@ pub(super) async fn preview_deletion(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let deletion: PlannedDeletion = node.read_json(&request, payload, BODY_MAX).await?;
-    Ok(HttpResponse::Ok().json(DeletionPreview { warnings: warnings(&node, &request, deletion).await? }))
+    Ok(HttpResponse::Ok().json(preview(&node, &request, deletion).await?))
 }
 
-/// The warnings about a deletion in the repository of a request. Its route must need the permission `manage`.
+/// The preview of a deletion in the repository of a request. Its route must need the permission `manage`.
+pub(crate) async fn preview(
+    node: &Node,
+    request: &HttpRequest,
+    deletion: PlannedDeletion,
+) -> Result<DeletionPreview, HttpError> {
+    let view = View::of(request)?;
+    let (warnings, freed) =
+        node.maintenance.deletion_warnings(&view, Repository::of(request)?.name(), deletion).await?;
+    Ok(DeletionPreview { warnings, frees: Some(freed) })
+}
+
+/// The warnings of a [`preview`].
 pub(crate) async fn warnings(
     node: &Node,
     request: &HttpRequest,
     deletion: PlannedDeletion,
 ) -> Result<Vec<String>, HttpError> {
-    node.maintenance.deletion_warnings(&View::of(request)?, Repository::of(request)?.name(), deletion).await
+    Ok(preview(node, request, deletion).await?.warnings)
 }

@@ -122,6 +122,13 @@ fn gauges_of_parts(node: &Node, mut gauge: impl FnMut(&str, &str, u64)) {
     let help = "Size of everything that repositories hold, counted once and not for each node";
     gauge("repositories_bytes", help, size.bytes);
     gauge("repositories_shared_bytes", "Size of what more than one repository holds, counted once", size.shared_bytes);
+    if let Ok(full) = crate::node::health::of_state::quotas(node) {
+        gauge(
+            "quotas_nearly_full",
+            "Quotas of which more than 90 % is used, without those of caches",
+            full.len() as u64,
+        );
+    }
     let blocks = node.documents.blocks(node.consensus.registry()).map_or(0, |blocks| blocks.all.len());
     gauge("blocks", "Active blocks of images", blocks as u64);
     gauge("watchers", "Clients that watch for changes on this node", node.watches.subscribers.watchers() as u64);

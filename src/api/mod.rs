@@ -36,6 +36,7 @@ pub(crate) mod scrub;
 mod search;
 pub(crate) mod secret_files;
 mod source;
+pub(crate) mod space;
 pub(crate) mod status;
 pub(crate) mod tags;
 pub(crate) mod time;
@@ -70,7 +71,7 @@ pub(crate) fn configure(routes: &mut impl Routes) {
     routes.service(hooks::list_hooks).service(hooks::test_hook).service(hooks::skip_events);
     routes.service(retention::retention_plan).service(retention::preview_retention).service(retention::run_retention);
     routes.service(repositories::list_repositories).service(repositories::list_unused_images);
-    routes.service(repositories::delete_repository);
+    routes.service(repositories::delete_repository).service(space::report_space);
     routes.service(undo::undo_changes).service(undo::list_deleted).service(undo::restore_repository);
     routes.service(deletions::preview_deletion);
     routes.service(reporters::list_clusters).service(reporters::await_report).service(reporters::put_report);

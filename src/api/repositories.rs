@@ -3,18 +3,18 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::fmt;
 
 use actix_web::{HttpRequest, HttpResponse, delete, get, web};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use flotilla_raft::paging;
 use flotilla_raft::pull_counts::DAY_MS;
-use flotilla_raft::rules::{GlobMatcher, Quota, Rules};
+use flotilla_raft::rules::{GlobMatcher, Rules};
 use flotilla_raft::{Registry, RepositoryName, RepositorySize, TotalSize};
 use flotilla_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
+use super::space::QuotaUse;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::documents::teams::Paths;
@@ -35,6 +35,9 @@ const LIST_MAX: usize = 1000;
 
 /// How many repositories or tags are read at a time.
 const PAGE: usize = 1000;
+
+/// The most tags, manifests and blobs that are read to measure a path for a list.
+const MEASURED_ROWS_MAX: usize = 50_000;
 
 /// Repositories with their sizes.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -71,8 +74,22 @@ pub(crate) struct SizedPath {
     pub(crate) path: String,
     /// The number of repositories with this name or below it.
     pub(crate) repositories: u64,
-    /// The sum of their sizes, in bytes. What they share counts in each of them, as it does for a quota.
+    /// What they hold together without deleted images, in bytes. What they share counts once.
     pub(crate) bytes: u64,
+    /// True if the path is too large to measure for a list, so that it holds more than `bytes`; missing otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_partial: bool,
+}
+
+/// The size of some paths together, for people.
+pub(crate) fn size_of_paths<'a>(paths: impl IntoIterator<Item = &'a SizedPath>) -> String {
+    let mut bytes = 0_u64;
+    let mut is_partial = false;
+    for path in paths {
+        bytes = bytes.saturating_add(path.bytes);
+        is_partial |= path.is_partial;
+    }
+    if is_partial { format!("Over {}", ByteSize(bytes)) } else { ByteSize(bytes).to_string() }
 }
 
 /// What some paths store, and the quotas within them.
@@ -90,55 +107,25 @@ impl PathStorage {
         let mut known = Paths::default();
         for path in paths.iter() {
             let Ok(name) = path.parse::<RepositoryName>() else { continue };
-            let Some((repositories, bytes)) = view.path_size(&name)? else { continue };
-            storage.paths.push(SizedPath { path: path.to_owned(), repositories, bytes });
+            if view.client().confined_to(Permission::Audit).is_some_and(|teams| !teams.paths().contains(&name)) {
+                continue;
+            }
+            let (holders, repositories) = view.holders_in(&name)?;
+            let space = view.space(rules, holders, MEASURED_ROWS_MAX)?;
+            let bytes = space.total.present_bytes();
+            storage.paths.push(SizedPath {
+                path: path.to_owned(),
+                repositories,
+                bytes,
+                is_partial: !space.is_complete,
+            });
             known.insert(path);
         }
         for quota in rules.all_quotas().iter().filter(|quota| known.covers(quota.path())) {
             let Ok(name) = quota.path().parse::<RepositoryName>() else { continue };
-            if let Some(used_bytes) = view.used_bytes(quota, &name)? {
-                let repositories = quota.repositories.clone();
-                storage.quotas.push(QuotaUse { repositories, used_bytes, limit_bytes: quota.bytes });
-            }
+            storage.quotas.extend(view.quota_content(quota, &name)?.map(|content| QuotaUse::new(quota, content)));
         }
         Ok(storage)
-    }
-}
-
-/// How full a quota is.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct QuotaUse {
-    /// A repository, `PATH/**` for all below a path, or `PATH{,/**}` for both.
-    pub(crate) repositories: String,
-    pub(crate) used_bytes: u64,
-    pub(crate) limit_bytes: u64,
-}
-
-impl QuotaUse {
-    /// What it covers, for people.
-    pub(crate) fn name(&self) -> String {
-        Quota::in_words(&self.repositories)
-    }
-
-    /// Reads the use of each quota from the state.
-    pub(crate) fn of<'a>(
-        registry: &Registry,
-        quotas: impl IntoIterator<Item = &'a Quota>,
-    ) -> Result<Vec<Self>, StorageError> {
-        let read = |quota: &Quota| {
-            let used_bytes = registry.used_bytes(quota)?;
-            Ok(Self { repositories: quota.repositories.clone(), used_bytes, limit_bytes: quota.bytes })
-        };
-        quotas.into_iter().map(read).collect()
-    }
-}
-
-/// As in `1.2 GiB of 5.0 GiB (24%)`.
-impl fmt::Display for QuotaUse {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let percent = self.used_bytes.saturating_mul(100).checked_div(self.limit_bytes).unwrap_or(100);
-        write!(out, "{} of {} ({percent}%)", ByteSize(self.used_bytes), ByteSize(self.limit_bytes))
     }
 }
 
@@ -149,6 +136,9 @@ pub(crate) struct SizedRepository {
     pub(crate) repository: String,
     /// The size of its blobs and manifests, in bytes.
     pub(crate) bytes: u64,
+    /// The part of it that only deleted images need, in bytes.
+    #[serde(default)]
+    pub(crate) deleted_bytes: u64,
     /// The part of it that other repositories hold as well, in bytes. Deleting the repository does not free it.
     pub(crate) shared_bytes: u64,
     /// By how many bytes it grew since the beginning of yesterday (UTC). Negative if it shrank.
@@ -159,6 +149,13 @@ pub(crate) struct SizedRepository {
     /// About how often its images were pulled in the last 30 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pulls: Option<u64>,
+}
+
+impl SizedRepository {
+    /// Its size without deleted images, in bytes.
+    pub(crate) fn present_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.deleted_bytes)
+    }
 }
 
 /// Adds the pulls to repositories, with one read for each. Returns how many days the counts cover.
@@ -193,7 +190,7 @@ impl Sort {
     fn rank(self, one: &SizedRepository) -> impl Ord + use<> {
         let number = match self {
             Self::Name | Self::Pushed => 0,
-            Self::Size => i128::from(one.bytes),
+            Self::Size => i128::from(one.present_bytes()),
             Self::Growth => i128::from(one.growth_bytes),
         };
         let pushed = if self == Self::Pushed { one.pushed.clone() } else { None };
@@ -207,9 +204,17 @@ fn sized(repository: RepositoryName, size: &RepositorySize, today: u64) -> Sized
         1 => size.growth_bytes,
         _ => 0,
     };
-    let RepositorySize { bytes, shared_bytes, .. } = *size;
+    let RepositorySize { bytes, deleted_bytes, shared_bytes, .. } = *size;
     let pushed = (size.pushed_ms > 0).then(|| rfc3339(size.pushed_ms));
-    SizedRepository { repository: repository.into(), bytes, shared_bytes, growth_bytes, pushed, pulls: None }
+    SizedRepository {
+        repository: repository.into(),
+        bytes,
+        deleted_bytes,
+        shared_bytes,
+        growth_bytes,
+        pushed,
+        pulls: None,
+    }
 }
 
 /// The `limit` first wanted repositories in this order, and the number of all of them. `sizes` reads a number of

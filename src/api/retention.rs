@@ -19,7 +19,7 @@ use crate::http::freshness::Freshness;
 use crate::http::request::{client, query_all};
 use crate::http::revision::at_revision;
 use crate::node::Node;
-use crate::registry::maintenance::{CollectError, Expired};
+use crate::registry::maintenance::{CollectError, Expired, FreedSpace};
 use crate::trust::inspection::OldScans;
 use crate::values::timestamp::rfc3339;
 
@@ -39,6 +39,8 @@ pub(crate) struct RetentionPlan {
     /// The approximate size of what only these tags need, in bytes. It is freed later: their images are kept for
     /// `garbage_grace`, then for the time of the history.
     pub(crate) frees_bytes: u64,
+    /// When that is, and the room that it makes in quotas.
+    pub(crate) frees: Option<FreedSpace>,
     /// Images that have no tag now, and are deleted by garbage collection. Up to 1,000 of them.
     pub(crate) untagged: Vec<RetentionImage>,
     pub(crate) untagged_total: u64,
@@ -247,7 +249,8 @@ async fn plan_of(
     Ok(RetentionPlan {
         tags: tags.collect(),
         total: expired.total,
-        frees_bytes: expired.bytes,
+        frees_bytes: expired.freed.bytes,
+        frees: Some(expired.freed),
         untagged: untagged.collect(),
         untagged_total: expired.untagged_total,
         deletes_from: expired.notice_ends_ms.map(rfc3339),

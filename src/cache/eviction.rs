@@ -88,6 +88,10 @@ impl Fetcher {
         let full_for = self.full_for();
         for quota in quotas {
             let shortage = Shortage { quota: quota.clone(), needed: *needed, size };
+            // Until a quota is counted, it seems fuller than it is.
+            if self.lacks(&shortage, size)? && registry.is_counting([quota])? {
+                Box::pin(self.0.blobs.count_quotas(Some(quota))).await?;
+            }
             if !self.lacks(&shortage, size)? {
                 continue;
             }
@@ -101,7 +105,7 @@ impl Fetcher {
                 // The first time stays. Otherwise, frequent pulls would put off the next attempt for ever.
                 full.entry(quota.repositories.clone()).or_insert_with(Instant::now);
                 // The state machine decides whether the blob belongs to a signature.
-                return registry.has_room_for_signature(&rules, repository, size);
+                return registry.has_room_for_signature(&rules, repository, needed, size);
             }
         }
         Ok(true)
@@ -114,12 +118,20 @@ impl Fetcher {
         needed: &Digest,
         size: u64,
     ) -> Result<(), StorageError> {
+        if self.shares_quota(repository).await? {
+            self.make_room(repository, needed, size).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether one of the quotas of a repository also covers a cache.
+    pub(crate) async fn shares_quota(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
         if !self.has_upstreams() {
-            return Ok(());
+            return Ok(false);
         }
         let fetcher = self.clone();
         let pushed = repository.clone();
-        let is_shared = blocking(move || {
+        blocking(move || {
             let rules = fetcher.0.consensus.rules();
             for other in fetcher.0.consensus.registry().walk_repositories() {
                 let other = other?;
@@ -127,12 +139,9 @@ impl Fetcher {
                     return Ok(true);
                 }
             }
-            Ok::<_, StorageError>(false)
-        });
-        if is_shared.await?? {
-            self.make_room(repository, needed, size).await?;
-        }
-        Ok(())
+            Ok(false)
+        })
+        .await?
     }
 
     /// How long to wait after nothing could be deleted.
@@ -140,9 +149,9 @@ impl Fetcher {
         if self.0.maintenance.asks_kubernetes() { FULL_FOR_IN_KUBERNETES } else { FULL_FOR }
     }
 
-    /// Whether `size` bytes more would exceed the quota.
-    fn lacks(&self, Shortage { quota, .. }: &Shortage, size: u64) -> Result<bool, StorageError> {
-        Ok(self.0.consensus.registry().used_bytes(quota)?.saturating_add(size) > quota.bytes)
+    /// Whether the needed content would exceed the quota if it had `size` bytes.
+    fn lacks(&self, Shortage { quota, needed, .. }: &Shortage, size: u64) -> Result<bool, StorageError> {
+        Ok(!self.0.consensus.registry().fits(quota, needed, size)?)
     }
 
     /// Deletes images until there is room, if that is possible. Returns false if Kubernetes takes too long to say what runs.

@@ -56,6 +56,7 @@ mod search;
 mod secret;
 mod serve;
 mod shared_options;
+mod space;
 mod status;
 mod stopped_images;
 #[cfg(test)]

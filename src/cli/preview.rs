@@ -92,13 +92,19 @@ pub(super) fn tell_notes(ChangedDocument { document, notes, .. }: &ChangedDocume
     notes.iter().for_each(|note| complain(format_args!("note: {document}: {note}")));
 }
 
-/// Prints the warnings about deletions. Returns whether there are any.
+/// Prints the warnings about deletions, and what they free. Returns whether there are warnings.
 pub(super) async fn warn_of_deletions(node: &Node, deletions: BTreeMap<RepositoryName, PlannedDeletion>) -> bool {
     let mut warnings = Vec::new();
     for (repository, deletion) in deletions {
         let path = format!("/api/v1/deletions/{repository}/preview");
         match request::<DeletionPreview>(node, &path, |request| request.json(&deletion)).await {
-            Ok(preview) => warnings.extend(preview.into_iter().flat_map(|preview| preview.warnings)),
+            Ok(None) => {}
+            Ok(Some(preview)) => {
+                warnings.extend(preview.warnings);
+                if let Some(frees) = preview.frees.filter(|frees| frees.bytes > 0 || !frees.quotas.is_empty()) {
+                    complain(format_args!("note: {repository}: {frees}"));
+                }
+            }
             Err(error) => warnings.push(format!("cannot tell whether this is in use: {error:#}")),
         }
     }

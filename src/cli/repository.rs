@@ -14,9 +14,9 @@ use serde_json::json;
 use super::image_names::{self};
 use super::options::{Consent, Query};
 use super::preview::warn_of_deletions;
-use super::{tag, undo, unused};
+use super::{space, tag, undo, unused};
 use crate::api::follows::FollowList;
-use crate::api::repositories::{Repositories, RepositoryDeleted, Sort};
+use crate::api::repositories::{Repositories, RepositoryDeleted, Sort, size_of_paths};
 use crate::api::undo::{DeletedRepositories, RestorableRepository};
 use crate::client::api::{self, Node};
 use crate::registry::image::ImageName;
@@ -26,18 +26,19 @@ use crate::values::timestamp::whole_days;
 
 const DELETED: &str = "/api/v1/deleted-repositories";
 
-/// List repositories with their sizes, delete and restore them
+/// List repositories, see what takes their space, delete and restore them
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RepositoryCommand {
     List(List),
+    Space(space::Space),
     Delete(Delete),
     Restore(RestoreRepository),
 }
 
 /// Print repositories with their sizes and pulls, and how full each quota is
 ///
-/// The sizes include deleted images that are kept for history. The column `shared` is the part that other repositories
-/// hold as well, and needs the permission `audit`. `growth` is since the beginning of yesterday (UTC), and `pulls` are those
+/// The column `size` leaves out the `deleted` images that are kept for history. `shared` is the part of both that other
+/// repositories hold as well, and needs the permission `audit`. `growth` is since the beginning of yesterday (UTC), and `pulls` are those
 /// of the last 30 days.
 ///
 /// Example: `flotilla repository list 'team/**' --sort size`
@@ -109,6 +110,7 @@ impl RepositoryCommand {
         api::run(async {
             match self {
                 Self::List(list) => list.run().await,
+                Self::Space(space) => space.run().await,
                 Self::Restore(restore) => restore.run().await,
                 Self::Delete(delete) => delete.run().await,
             }
@@ -139,7 +141,7 @@ impl List {
             return self.query.show(&all, |all| list(all, self.pattern.is_some()));
         }
         if !all.quotas.is_empty() && !self.query.json {
-            say_answer(&all, false, quotas)?;
+            say_answer(&all, false, |all| space::quotas(&all.quotas))?;
         }
         let reason = match &self.pattern {
             Some(pattern) => {
@@ -216,7 +218,7 @@ impl RestoreRepository {
         self.query.show(&plan, |_| {
             format!("This would restore {name} ({size}), which was deleted at {}.", time(&deletion.deleted_at))
         })?;
-        complain("note: a dry run does not check quotas, or which tags were pushed since and would stay as they are");
+        complain("note: a dry run does not check which tags were pushed since and would stay as they are");
         Ok(())
     }
 }
@@ -323,7 +325,7 @@ fn list(all: &Repositories, is_filtered: bool) -> String {
         parts.push(paths(all));
     }
     if !all.quotas.is_empty() {
-        parts.push(quotas(all));
+        parts.push(space::quotas(&all.quotas));
     }
     parts.join("\n\n")
 }
@@ -331,34 +333,27 @@ fn list(all: &Repositories, is_filtered: bool) -> String {
 fn paths(all: &Repositories) -> String {
     let mut table = table(["your path", "repositories", "size"]);
     for path in &all.paths {
-        table.add_row([path.path.clone(), path.repositories.to_string(), ByteSize(path.bytes).to_string()]);
-    }
-    table.trim_fmt()
-}
-
-fn quotas(all: &Repositories) -> String {
-    let mut table = table(["quota", "used"]);
-    for quota in &all.quotas {
-        table.add_row([&quota.name(), &quota.to_string()]);
+        table.add_row([path.path.clone(), path.repositories.to_string(), size_of_paths([path])]);
     }
     table.trim_fmt()
 }
 
 fn sizes(all: &Repositories, is_filtered: bool) -> String {
     let mut table = if all.hides_sharing {
-        table(["repository", "size", "growth", "pulls", "last push"])
+        table(["repository", "size", "growth", "pulls", "last push", "deleted"])
     } else {
-        table(["repository", "size", "shared", "growth", "pulls", "last push"])
+        table(["repository", "size", "shared", "growth", "pulls", "last push", "deleted"])
     };
-    table = table.optional(&["shared", "last push"]);
+    table = table.optional(&["shared", "last push", "growth"]);
     for one in &all.repositories {
-        let mut row = vec![one.repository.clone(), ByteSize(one.bytes).to_string()];
+        let mut row = vec![one.repository.clone(), ByteSize(one.present_bytes()).to_string()];
         if !all.hides_sharing {
             row.push(ByteSize(one.shared_bytes).to_string());
         }
         row.push(growth(one.growth_bytes));
         row.push(one.pulls.map_or("-".to_owned(), |pulls| pulls.to_string()));
         row.push(one.pushed.clone().unwrap_or_default());
+        row.push(ByteSize(one.deleted_bytes).to_string());
         table.add_row(row);
     }
     let more = if all.total > all.repositories.len() as u64 { "\n… and more" } else { "" };

@@ -9,7 +9,7 @@ use actix_web::http::header::{ACCEPT_RANGES, ALLOW, CONTENT_RANGE, ETAG, HeaderN
 use actix_web::{HttpResponse, ResponseError};
 use bytesize::ByteSize;
 use flotilla_raft::rules::Quota;
-use flotilla_raft::{InvalidName, ProposeError, ReadError, Refusal};
+use flotilla_raft::{ExpectedRoom, InvalidName, ProposeError, ReadError, Refusal};
 use flotilla_storage::{Digest, ParseDigestError, StorageError};
 use serde::Serialize;
 use serde_json::json;
@@ -22,6 +22,7 @@ use crate::blobs::BlobError;
 use crate::process::blocking::{BlockingOutput, BlockingWork, blocking};
 use crate::process::problems::disk_errors;
 use crate::process::request_id;
+use crate::values::timestamp::to_second;
 
 /// The specification's error codes that this registry uses, and two of its own: `UNAVAILABLE` and `UNKNOWN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -391,18 +392,8 @@ impl From<Refusal> for HttpError {
                 Self::undeletable(message, "GET, HEAD")
             }
             Refusal::ManifestInIndex => Self::undeletable(message, "GET, HEAD, PUT"),
-            Refusal::QuotaExceeded { repositories, limit_bytes, used_bytes, needed_bytes } => {
-                let limit = ByteSize(limit_bytes);
-                let left = ByteSize(limit_bytes.saturating_sub(used_bytes));
-                let needed = ByteSize(needed_bytes);
-                let name = Quota::in_words(&repositories);
-                let message = format!(
-                    "this needs {needed}, but only {left} of the quota for {name} ({limit}) are left. Have images \
-                     deleted, not only their tags, which needs the permission manage, or ask an administrator for more. Up to \
-                     {limit} of deleted images are not counted, and unfinished pushes count for an hour"
-                );
-                let detail = json!({ "quota": repositories, "limit_bytes": limit_bytes, "used_bytes": used_bytes });
-                Self::forbidden(message).detail(detail)
+            Refusal::QuotaExceeded { repositories, limit_bytes, used_bytes, needed_bytes, expected_room } => {
+                quota_exceeded(&Quota { repositories, bytes: limit_bytes }, used_bytes, needed_bytes, expected_room)
             }
             Refusal::HoldersGone
             | Refusal::PromiseExpired
@@ -538,6 +529,39 @@ fn condition_failed(message: String, current: Option<Digest>) -> HttpError {
         Some(digest) => error.header(ETAG, checked(format_args!("\"{digest}\""))),
         None => error,
     }
+}
+
+/// 403, with what makes room: deleting images, or only waiting.
+fn quota_exceeded(quota: &Quota, used_bytes: u64, needed_bytes: u64, expected_room: Option<ExpectedRoom>) -> HttpError {
+    let name = Quota::in_words(&quota.repositories);
+    let limit = ByteSize(quota.bytes);
+    let left = ByteSize(quota.bytes.saturating_sub(used_bytes));
+    let needed = ByteSize(needed_bytes);
+    let room_at = |room: ExpectedRoom| to_second(room.at_ms.div_ceil(1000));
+    let advice = match expected_room {
+        _ if needed_bytes > quota.bytes => "Ask an administrator for a larger quota".to_owned(),
+        Some(room) => {
+            let condition = match room.to_delete_bytes {
+                0 => String::new(),
+                bytes => format!(" if you delete {} of images now", ByteSize(bytes)),
+            };
+            format!(
+                "Deleted images are kept so that they can be restored, and their allowance is full. There will be room at \
+                 {}{condition}. If you cannot wait, ask an administrator for a larger quota",
+                room_at(room)
+            )
+        }
+        None => format!(
+            "Delete images, or ask an administrator for a larger quota. `flotilla repository space {}` shows what takes the space",
+            quota.path()
+        ),
+    };
+    let message = format!("this needs {needed}, but only {left} of the quota for {name} ({limit}) are left. {advice}");
+    let mut detail = json!({ "quota": quota.repositories, "limit_bytes": quota.bytes, "used_bytes": used_bytes });
+    if let Some(room) = expected_room {
+        detail["room_at"] = room_at(room).into();
+    }
+    HttpError::forbidden(message).detail(detail)
 }
 
 /// 400 with one error for each missing digest, so that clients see everything that they have to push.

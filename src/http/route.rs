@@ -148,6 +148,7 @@ pub(crate) static ADDED: &[Resource] = {
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/history", CaughtUp, &[("GET", PULL)]),
         Resource::new("/api/v1/repositories/{repository}/tags/{tag}/rollback", CaughtUp, &[("POST", MANAGE)]),
         Resource::new("/api/v1/repositories", CaughtUp, &[("GET", OPEN)]).personal(),
+        Resource::new("/api/v1/space", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/api/v1/repositories/{repository}", CaughtUp, &[("DELETE", MANAGE)]),
         Resource::new("/api/v1/deletions/{repository}/preview", CaughtUp, &[("POST", MANAGE)]).search(),
         Resource::new("/api/v1/unused-images", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),

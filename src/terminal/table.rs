@@ -55,7 +55,7 @@ pub(crate) fn facts(rows: &[(&str, String)]) -> String {
         let label = format!("{label:<LABEL_WIDTH$}");
         match SCREEN_WIDTH.get() {
             Some(&screen_width) => lines.extend(labelled(&label, text, screen_width)),
-            None => lines.push(label + text),
+            None => lines.push(format!("{label}{text}")),
         }
     }
     lines.join("\n")
@@ -294,7 +294,7 @@ fn labelled(label: &str, text: &str, screen_width: usize) -> Vec<String> {
         if lines.is_empty() && !label.trim().is_empty() {
             lines.push(label.trim_end().to_owned());
         }
-        lines.push(" ".repeat(indent.min(room)) + &line);
+        lines.push(format!("{}{line}", " ".repeat(indent.min(room))));
     }
     lines
 }

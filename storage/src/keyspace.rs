@@ -77,6 +77,12 @@ keyspaces! {
     Postponed = b'w',
     /// How often repositories and their manifests were pulled.
     PullCount = b'C',
+    /// What counts towards each quota.
+    Quota = b'Q',
+    /// Manifests that have lost their last tag, and that a rule deletes.
+    Condemned = b'N',
+    /// How many condemned manifests of a repository name a blob.
+    CondemnedUse = b'U',
 }
 
 impl Keyspace {

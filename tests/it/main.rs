@@ -74,6 +74,7 @@ mod production;
 mod progress;
 mod pulls;
 mod questions;
+mod quotas;
 mod recovery;
 mod reference;
 mod referrers;

@@ -93,8 +93,11 @@ fn many_clients_that_race_for_the_last_space_never_exceed_a_quota() -> Result<()
 
         // What is there already needs no space. Other repositories have no quota.
         client.push("team/old", "v2", &first, Way::Put).await?;
-        client.push("other/app", "v1", &first, Way::Put).await?;
-        let layer = &first.blobs[1];
+        client.push("team/same", "v1", &first, Way::Put).await?;
+        client.delete("/api/v1/repositories/team/same").await?.expect(&[200])?;
+        let other = Image::random(&mut rand::rng(), &[MIB]);
+        client.push("other/app", "v1", &other, Way::Put).await?;
+        let layer = &other.blobs[1];
         let mount = format!("/v2/team/new/blobs/uploads/?mount={}&from=other/app", sha256(layer));
         is_error(&want(&client, Method::POST, &mount, &[], Bytes::new(), &[403]).await?, &[403], &["DENIED"])?;
         client.delete("/api/v1/repositories/team/old").await?.expect(&[200])?;

@@ -11,14 +11,16 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::retries::Retries;
-use super::{Consensus, ELECTION_TIMEOUT, ProposeError};
+use super::{Consensus, ELECTION_TIMEOUT, ProposeError, WholeState as _};
 use crate::actor;
-use crate::answer::Answer;
+use crate::answer::{Answer, Refusal};
 use crate::command::{Command, Proposal};
 use crate::level;
+use crate::machine::spawn_blocking;
 use crate::member::NodeId;
 use crate::network::{Call, CallError, ProposeReply};
 use crate::receipts::{OpenReceipt, Receipt, ReceiptObserver};
+use crate::rules::Quota;
 
 /// How often to check, during a call to the leader, whether it is still reachable.
 const LEADER_WATCHED_EVERY: Duration = Duration::from_millis(100);
@@ -79,7 +81,27 @@ impl Consensus {
         {
             return Err(ProposeError::OutcomeUnknown);
         }
-        answer.ok_or(if sent { ProposeError::OutcomeUnknown } else { ProposeError::NoQuorum })
+        let mut answer = answer.ok_or(if sent { ProposeError::OutcomeUnknown } else { ProposeError::NoQuorum })?;
+        if let Err(refusal) = answer.result {
+            answer.result = Err(self.explained(refusal).await);
+        }
+        Ok(answer)
+    }
+
+    /// Adds to the refusal by a quota when there will be room, if only waiting helps. Other refusals are returned as
+    /// they are.
+    pub async fn explained(&self, mut refusal: Refusal) -> Refusal {
+        if let Refusal::QuotaExceeded { repositories, limit_bytes, needed_bytes, expected_room, .. } = &mut refusal {
+            let quota = Quota { repositories: repositories.clone(), bytes: *limit_bytes };
+            let registry = self.registry().clone();
+            let rules = self.rules();
+            let needed_bytes = *needed_bytes;
+            let now_ms = self.now_ms();
+            let search = spawn_blocking(move || registry.expected_room(&rules, &quota, needed_bytes, now_ms));
+            // The refusal holds without the time.
+            *expected_room = search.await.ok().and_then(Result::ok).flatten();
+        }
+        refusal
     }
 
     /// Makes one attempt to propose a command. `None` means that the caller should retry. Sets `sent` once the proposal

@@ -33,6 +33,7 @@ fn crowded_zone(members: &[Member]) -> Option<&str> {
 fn pushed_repositories(command: &Command) -> Vec<&RepositoryName> {
     match command {
         Command::PutManifest(put) => vec![&put.repository],
+        Command::CopyHistory(copy) => vec![&copy.to],
         Command::RollBackTag(rollback) => vec![&rollback.repository],
         Command::MoveTags(changes) => {
             changes.iter().filter(|change| change.digest.is_some()).map(|change| &change.repository).collect()

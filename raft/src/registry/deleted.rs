@@ -5,7 +5,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::Registry;
 use crate::answer::Refusal;
 use crate::names::RepositoryName;
-use crate::records::{BlobRecord, FormerManifest, RepositoryDeletion};
+use crate::records::{FormerManifest, RepositoryDeletion};
 use crate::rules::Rules;
 use crate::state_machine::{EARLIER_DELETIONS_MAX, keys, revival_refusal};
 
@@ -50,16 +50,6 @@ impl Registry {
     /// The size of the deleted blobs and manifests that a repository keeps, in bytes.
     pub fn deleted_bytes(&self, repository: &RepositoryName) -> Result<u64, StorageError> {
         Ok(self.row(&keys::deleted_size(repository.as_str()))?.unwrap_or(0))
-    }
-
-    /// The size of a blob that a repository only keeps for deleted images, in bytes; 0 for any other.
-    pub fn set_aside_bytes(&self, repository: &RepositoryName, digest: &Digest) -> Result<u64, StorageError> {
-        if self.stored(&keys::shelved(repository, digest))?.is_none()
-            && self.stored(&keys::dormant(repository, digest))?.is_none()
-        {
-            return Ok(0);
-        }
-        Ok(self.row::<BlobRecord>(&keys::blob(digest))?.map_or(0, |blob| blob.size))
     }
 
     /// A deleted manifest that is kept for history and that clients may read. The manifests of a deleted repository are

@@ -141,7 +141,7 @@ impl Registry {
     }
 
     /// When a manifest last lost a tag, or else the time in its record, in milliseconds since the Unix epoch.
-    fn untagged_since_ms(
+    pub(super) fn untagged_since_ms(
         &self,
         repository: &RepositoryName,
         digest: &Digest,

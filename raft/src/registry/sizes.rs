@@ -3,13 +3,10 @@
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::Registry;
-use crate::answer::Refusal;
 use crate::level;
 use crate::names::RepositoryName;
-use crate::records::{LinkRecord, RepositoryRecord, RepositorySize, TotalSize};
-use crate::rules::{Quota, Rules};
-use crate::state_machine::quotas::Growth;
-use crate::state_machine::{all_measured, exceeded, keys, used};
+use crate::records::{RepositoryRecord, RepositorySize, TotalSize};
+use crate::state_machine::{all_measured, keys};
 
 /// How many deletions of repositories one scan finds.
 const DELETIONS_PAGE: usize = 100;
@@ -53,67 +50,10 @@ impl Registry {
         for (key, stored) in &rows {
             let record: Option<RepositoryRecord> = self.scanned(key, stored)?;
             let repository: RepositoryName = keys::text_after(key, prefix.len())?;
-            sizes.push((repository, record.unwrap_or_default().size));
+            let deleted_bytes = self.row(&keys::dormant_size(repository.as_str()))?.unwrap_or(0);
+            sizes.push((repository, RepositorySize { deleted_bytes, ..record.unwrap_or_default().size }));
         }
         Ok(sizes)
-    }
-
-    /// How many repositories have this name or lie below it, and the sum of their sizes in bytes. Walks them.
-    pub fn path_size(&self, path: &RepositoryName) -> Result<(u64, u64), StorageError> {
-        let own = self.repository_size(path)?;
-        let mut count = u64::from(own.is_some());
-        let mut bytes = own.map_or(0, |size| size.bytes);
-        let below = [keys::repository(path), b"/".to_vec()].concat();
-        self.each_row(&below, |key, stored| {
-            if let Some(record) = self.scanned::<RepositoryRecord>(key, stored)? {
-                count += 1;
-                bytes = bytes.saturating_add(record.size.bytes);
-            }
-            Ok(())
-        })?;
-        Ok((count, bytes))
-    }
-
-    /// The refusal if a quota forbids a repository to hold a blob of `size` bytes, as far as this node knows. The state
-    /// machine makes the final decision.
-    pub fn over_quota(
-        &self,
-        rules: &Rules,
-        repository: &RepositoryName,
-        digest: &Digest,
-        size: u64,
-    ) -> Result<Option<Refusal>, StorageError> {
-        let growth = Growth { new_bytes: size, ..Growth::default() };
-        let refusal = exceeded(rules, repository, growth, |key| self.row(key), |key| self.row(key))?;
-        // A blob that the repository already holds needs no more room, and a restore meets no quota.
-        if refusal.is_some() && (self.link(repository, digest)?.is_some() || self.is_pending(repository)?) {
-            return Ok(None);
-        }
-        Ok(refusal)
-    }
-
-    /// Whether a repository may hold a part of a signature with this size in bytes, as far as this node knows.
-    pub fn has_room_for_signature(
-        &self,
-        rules: &Rules,
-        repository: &RepositoryName,
-        size: u64,
-    ) -> Result<bool, StorageError> {
-        let growth = Growth { new_bytes: size, may_be_signature: true, ..Growth::default() };
-        let refusal = exceeded(rules, repository, growth, |key| self.row(key), |key| self.row(key))?;
-        Ok(refusal.is_none())
-    }
-
-    /// Whether a repository holds a blob of this size in bytes, or a larger one. Walks its blobs.
-    pub fn has_blob_of_at_least(&self, repository: &RepositoryName, size: u64) -> Result<bool, StorageError> {
-        let mut is_found = false;
-        self.each_row(&keys::links(repository), |key, value| {
-            if !is_found {
-                is_found = self.scanned::<LinkRecord>(key, value)?.is_some_and(|link| link.size >= size);
-            }
-            Ok(())
-        })?;
-        Ok(is_found)
     }
 
     /// The number of the tags, manifests and blobs of a repository. Walks all of them.
@@ -126,17 +66,6 @@ impl Registry {
             })?;
         }
         Ok(count)
-    }
-
-    /// How many bytes count towards a quota.
-    pub fn used_bytes(&self, quota: &Quota) -> Result<u64, StorageError> {
-        self.used_bytes_after(quota, 0)
-    }
-
-    /// How many bytes would count towards a quota if some of its deleted content came back.
-    pub fn used_bytes_after(&self, quota: &Quota, returning_bytes: u64) -> Result<u64, StorageError> {
-        let others = used(quota, returning_bytes, |key| self.row(key), |key| self.row(key))?;
-        Ok(others.saturating_add(returning_bytes))
     }
 
     /// Whether a manifest came from another registry.

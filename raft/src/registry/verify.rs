@@ -18,6 +18,7 @@ use crate::second_site::{Era, FollowLag, MissingTags, ReplicaRecord};
 use crate::second_site_records::FollowRecords;
 use crate::secrets::{AccountSecret, Fingerprint, RevocationRecord};
 use crate::state_machine::journal::envelopes;
+use crate::state_machine::quota_counts::{CountedDigest, QuotaCount};
 use crate::state_machine::{ClusterLayout, keys};
 use crate::state_store::{AppliedRow, Checksum};
 
@@ -76,7 +77,7 @@ impl Registry {
                 keys::parse_held(key)?;
                 self.verify_as::<Parents>(key, stored)
             }
-            Keyspace::Use | Keyspace::Untagged | Keyspace::Pulled | Keyspace::Postponed => {
+            Keyspace::Use | Keyspace::CondemnedUse | Keyspace::Untagged | Keyspace::Pulled | Keyspace::Postponed => {
                 keys::parse_held(key)?;
                 self.verify_as::<u64>(key, stored)
             }
@@ -89,7 +90,12 @@ impl Registry {
                 self.verify_as::<ShelvedBlob>(key, stored)
             }
             Keyspace::Reported => self.verify_as::<Vec<ReportedImage>>(key, stored),
-            Keyspace::Fetched => keys::parse_held(key).map(drop),
+            Keyspace::Quota if key.starts_with(&keys::quota_count("")) => self.verify_as::<QuotaCount>(key, stored),
+            Keyspace::Quota if key == keys::last_count_number() || key.starts_with(&keys::dropped_counts()) => {
+                self.verify_as::<u64>(key, stored)
+            }
+            Keyspace::Quota => self.verify_as::<CountedDigest>(key, stored),
+            Keyspace::Fetched | Keyspace::Condemned => keys::parse_held(key).map(drop),
             Keyspace::Blob => self.verify_as::<BlobRecord>(key, stored),
             Keyspace::File | Keyspace::Pair | Keyspace::Folder => self.verify_as::<u64>(key, stored),
             Keyspace::Request => self.verify_envelopes::<(Uuid, Answer)>(stored),

@@ -10,7 +10,7 @@ use crate::RepositoryName;
 pub const QUOTA_DEPTH: usize = 3;
 
 /// What follows a path to mean all repositories below it.
-const BELOW: &str = "/**";
+pub const BELOW: &str = "/**";
 
 /// What follows a path to mean the repository with that name, and all below it.
 const AND_BELOW: &str = "{,/**}";
@@ -48,6 +48,13 @@ impl Quota {
     /// Whether it covers the repository whose name is its path.
     pub fn covers_own_name(&self) -> bool {
         !self.repositories.ends_with(BELOW)
+    }
+
+    /// Whether a pattern may match one of its repositories, judged by the name with which the pattern begins.
+    pub(crate) fn may_overlap(&self, pattern: &str) -> bool {
+        let is_in_names = |letter: char| letter.is_ascii_alphanumeric() || "._-/".contains(letter);
+        let beginning = pattern.split(|letter| !is_in_names(letter)).next().unwrap_or_default();
+        beginning.starts_with(self.path()) || self.path().starts_with(beginning)
     }
 
     /// Whether the quota limits this repository.

@@ -98,8 +98,8 @@ fn over_quota(
     size: u64,
 ) -> Result<Option<Refusal>, StorageError> {
     // Only the manifest that follows shows whether a blob belongs to a signature.
-    let growth = Growth { new_bytes: size, may_be_signature: true, ..Growth::default() };
-    let refusal = quotas::refusal(state, repository, growth)?;
+    let growth = Growth { may_be_signature: true, ..Growth::of(*digest, size) };
+    let refusal = quotas::refusal(state, repository, &growth)?;
     if refusal.is_some() && state.exists(&keys::link(repository, digest))? {
         return Ok(None);
     }

@@ -7,7 +7,9 @@ use flotilla_storage::{Digest, StorageError};
 use serde::de::DeserializeOwned;
 
 use super::document_room::{displaced, is_deleted};
-use super::{Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, other_clusters, read_only, sizes};
+use super::{
+    Applied, Reader, State, blocks, cursors, garbage, keys, long_rows, other_clusters, quota_counts, read_only, sizes,
+};
 use crate::actor;
 use crate::answer::{Outcome, Refusal};
 use crate::command::{DocumentBatch, DocumentChange, DocumentCondition};
@@ -143,8 +145,11 @@ fn write_rules(
         write_space_rules(state, changes, space)?;
     }
     if rules.is_some() || space.is_some() {
+        quota_counts::settle(state)?;
+        let former = state.current_rules();
         put_rules_in_force(state)?;
         garbage::begin_shortening(state)?;
+        quota_counts::follow_rules(state, &former)?;
     }
     Ok(())
 }

@@ -8,10 +8,11 @@ use flotilla_storage::{Digest, Keyspace, StorageError};
 use crate::document_kind::DocumentKind;
 use crate::names::{DocumentName, RepositoryName, Tag};
 use crate::records::Candidate;
-use crate::rules::Rules;
+use crate::rules::{Quota, Rules};
 use crate::secrets::Fingerprint;
 
 const KIND_REVISIONS: &[u8] = b"documents/";
+const DORMANT: &[u8] = b"dormant/";
 
 /// The zero byte that ends a name in a key.
 const NAME_END: &[u8] = &[0];
@@ -33,7 +34,7 @@ fn key(space: Keyspace, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The prefix of a repository's rows in a keyspace.
-fn repository_prefix(space: Keyspace, repository: &RepositoryName) -> Vec<u8> {
+pub(crate) fn repository_prefix(space: Keyspace, repository: &RepositoryName) -> Vec<u8> {
     key(space, &[repository.as_str().as_bytes(), NAME_END])
 }
 
@@ -271,7 +272,82 @@ pub(crate) fn dormant_size(repositories: &str) -> Vec<u8> {
 
 /// The flag of a linked blob whose images have all been deleted.
 pub(crate) fn dormant(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    key(Keyspace::Meta, &[b"dormant/", repository.as_str().as_bytes(), NAME_END, &digest.to_key()])
+    key(Keyspace::Meta, &[DORMANT, repository.as_str().as_bytes(), NAME_END, &digest.to_key()])
+}
+
+/// The prefixes of the [`dormant`] flags in the repositories of a quota.
+pub(crate) fn dormant_in(quota: &Quota) -> Vec<Vec<u8>> {
+    names_in(quota).iter().map(|name| key(Keyspace::Meta, &[DORMANT, name])).collect()
+}
+
+/// The prefixes of the rows that the repositories of a quota have in a keyspace, in key order.
+pub(crate) fn covered_by(space: Keyspace, quota: &Quota) -> Vec<Vec<u8>> {
+    names_in(quota).iter().map(|name| key(space, &[name])).collect()
+}
+
+/// How the names of a quota's repositories begin in a key.
+fn names_in(quota: &Quota) -> Vec<Vec<u8>> {
+    let mut names = Vec::new();
+    if quota.covers_own_name() {
+        names.push([quota.path().as_bytes(), NAME_END].concat());
+    }
+    if let Some(path) = quota.folder() {
+        names.push([path.as_bytes(), b"/"].concat());
+    }
+    names
+}
+
+/// The flag of a manifest that has lost its last tag, and that a rule deletes.
+pub(crate) fn condemned(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    digest_key(Keyspace::Condemned, repository, digest)
+}
+
+/// The row with the number of [`condemned`] manifests that name a blob.
+pub(crate) fn condemned_uses(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    digest_key(Keyspace::CondemnedUse, repository, digest)
+}
+
+/// The key of the holding that a row is or describes; `None` if the row has no bearing on quotas. A holding is a
+/// [`link`], a [`manifest`], a [`former`] manifest or a [`shelved`] blob.
+pub(crate) fn holding_of(row: &[u8]) -> Option<Vec<u8>> {
+    let (prefix, rest) = row.split_first()?;
+    match Keyspace::ALL.into_iter().find(|space| space.prefix() == *prefix)? {
+        Keyspace::Link | Keyspace::Manifest | Keyspace::Former | Keyspace::Shelf => Some(row.to_vec()),
+        Keyspace::Condemned => Some(key(Keyspace::Manifest, &[rest])),
+        Keyspace::CondemnedUse => Some(key(Keyspace::Link, &[rest])),
+        Keyspace::Meta => Some(key(Keyspace::Link, &[rest.strip_prefix(DORMANT)?])),
+        _ => None,
+    }
+}
+
+/// The row with what the repositories of a quota hold together. Without `repositories`, the prefix of all such rows.
+pub(crate) fn quota_count(repositories: &str) -> Vec<u8> {
+    key(Keyspace::Quota, &[b"c", repositories.as_bytes()])
+}
+
+/// The row with the number that the newest [`quota_count`] has got.
+pub(crate) fn last_count_number() -> Vec<u8> {
+    key(Keyspace::Quota, &[b"n"])
+}
+
+/// The prefix of the digests that the [`quota_count`] with this number includes.
+pub(crate) fn counted_digests(number: u64) -> Vec<u8> {
+    key(Keyspace::Quota, &[b"d", &number.to_be_bytes()])
+}
+
+/// The row that says how often the repositories of a quota hold a digest.
+pub(crate) fn counted_digest(number: u64, digest: &Digest) -> Vec<u8> {
+    [counted_digests(number), digest.to_key()].concat()
+}
+
+/// The prefix of all [`dropped_count`] rows.
+pub(crate) fn dropped_counts() -> Vec<u8> {
+    key(Keyspace::Quota, &[b"x"])
+}
+
+/// The row with the number of a removed quota, while its [`counted_digests`] are being deleted.
+pub(crate) fn dropped_count(number: u64) -> Vec<u8> {
+    [dropped_counts(), number.to_be_bytes().to_vec()].concat()
 }
 
 /// The row that marks an attachment whose image was deleted, and can no longer be restored.

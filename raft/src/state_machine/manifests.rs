@@ -7,7 +7,8 @@ use flotilla_storage::{Digest, StorageError};
 use super::blobs::{bytes_missing, record_body};
 use super::quotas::Growth;
 use super::{
-    Applied, State, blobs, blocks, clock, history, keys, last_tags, listings, quotas, read_only, sizes, tags, uses,
+    Applied, State, blobs, blocks, clock, condemned, history, keys, last_tags, listings, quotas, read_only, sizes,
+    tags, uses,
 };
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
@@ -108,13 +109,20 @@ fn new_manifest_refusal(
     if !is_fetched && let Some(refusal) = kept_type_refusal(state, put)? {
         return Ok(Some(refusal));
     }
-    let is_attached = put.subject.is_some() || put.tags.iter().any(|tag| tag.companion_of().is_some());
-    let mut growth = Growth { new_bytes: put.size, returning_bytes: 0, may_be_signature: is_attached };
-    // A cache has only made room for the manifest, and catches up with its next pull.
-    if !is_fetched && state.exists(&keys::dormant_size(put.repository.as_str()))? {
-        growth.returning_bytes = quotas::dormant_bytes(state, &put.repository, &new_record(put, state))?;
+    if state.rules().quotas(&put.repository).next().is_none() {
+        return Ok(None);
     }
-    quotas::refusal(state, &put.repository, growth)
+    let is_attached = put.subject.is_some() || put.tags.iter().any(|tag| tag.companion_of().is_some());
+    let mut growth = Growth { may_be_signature: is_attached, ..Growth::of(put.digest, put.size) };
+    // A cache has only made room for the manifest, and catches up with its next pull.
+    if !is_fetched {
+        let record = new_record(put, state);
+        growth.add_held(record.named());
+        if state.exists(&keys::dormant_size(put.repository.as_str()))? {
+            growth.returning_bytes = quotas::dormant_bytes(state, &put.repository, &record)?;
+        }
+    }
+    quotas::refusal(state, &put.repository, &growth)
 }
 
 /// Updates the rows of a manifest that the repository already holds, and that is stored again.
@@ -173,6 +181,7 @@ pub(super) fn add(
     state.put(keys::manifest(repository, digest), record)?;
     // The deleted version is dropped last, so that its pulls are kept, and blobs that both name stay in use.
     uses::drop_former(state, repository, digest)?;
+    condemned::review(state, repository, record.children())?;
     if let Some(subject) = record.subject
         && let Some(referrer) = referrer
     {
@@ -317,6 +326,8 @@ pub(super) fn remove(
     state.delete_long(key)?;
     state.delete(keys::untagged(repository, digest));
     last_tags::pass_on(state, repository, digest, &record)?;
+    condemned::forget(state, repository, digest, &record)?;
+    condemned::review(state, repository, record.children())?;
     let optional_rows =
         [keys::pulled, keys::fetched, keys::postponed, keys::orphaned].map(|key| key(repository, digest));
     for row in optional_rows {

@@ -10,6 +10,8 @@ mod attachments;
 mod blobs;
 mod blocks;
 mod clock;
+mod condemned;
+mod copied_history;
 mod cursors;
 mod document_room;
 mod documents;
@@ -30,6 +32,7 @@ mod other_clusters;
 mod owners;
 mod pull_counts;
 mod pulls;
+pub(crate) mod quota_counts;
 pub(crate) mod quotas;
 mod read_only;
 mod reader;
@@ -61,7 +64,6 @@ pub use documents::VERSIONS_MAX;
 pub(crate) use documents::load_rules;
 pub(crate) use layout::ClusterLayout;
 pub(crate) use listings::ALL_LISTED;
-pub(crate) use quotas::{exceeded, used};
 pub(crate) use reader::Reader;
 pub(crate) use repositories::EARLIER_DELETIONS_MAX;
 pub(crate) use requests::WINDOW as REQUESTS_WINDOW;
@@ -84,6 +86,7 @@ pub(crate) fn apply(state: &mut State<'_>, proposal: &Proposal) -> Result<Answer
     eras::begin_if_due(state, proposal)?;
     clock::begin(state, proposal)?;
     let answer = Answer { revision: state.index(), result: decide(state, proposal)? };
+    quota_counts::settle(state)?;
     requests::remember(state, proposal, &answer)?;
     history::forget(state)?;
     Ok(answer)
@@ -168,6 +171,8 @@ fn decide(state: &mut State<'_>, proposal: &Proposal) -> Applied {
         Command::RecordVisibility { repository, visibility } => visibility::record(state, repository, visibility),
         Command::AddCacheNotes(notes) => add_cache_notes(state, notes),
         Command::EndSession { account, issued_ms } => logouts::record(state, account, *issued_ms),
+        Command::CountQuotas => quota_counts::advance(state),
+        Command::CopyHistory(copy) => copied_history::copy(state, copy),
         Command::ChangeClock(action) => redating::change(state, action),
         Command::RaiseLevel { level } => raise_level(state, *level),
         Command::Collect { orphans, limit } => garbage::collect(state, orphans, *limit),
@@ -194,6 +199,7 @@ fn raise_level(state: &mut State<'_>, level: u32) -> Applied {
         listings::fill(state)?;
         eras::end(state)?;
         pull_counts::begin(state)?;
+        quota_counts::advance(state).map(drop)?;
     }
     Ok(Ok(Outcome::Done))
 }

@@ -90,6 +90,7 @@ pub(super) fn refusal(state: &State<'_>, command: &Command) -> Result<Option<Ref
         | Command::DeleteRepository { repository }
         | Command::ShelveRepository { repository } => vec![repository],
         Command::ShelveIfUnchanged(condition) => vec![&condition.repository],
+        Command::CopyHistory(copy) => vec![&copy.to],
         Command::RollBackTag(rollback) => vec![&rollback.repository],
         Command::RestoreTags(rollbacks) => rollbacks.iter().map(|rollback| &rollback.repository).collect(),
         Command::MoveTags(changes) => changes.iter().map(|change| &change.repository).collect(),

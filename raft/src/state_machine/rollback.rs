@@ -16,8 +16,10 @@ use crate::records::{FormerManifest, RepositoryDeletion, TagVersion};
 struct Revival {
     /// The keys of the manifests.
     revived: BTreeSet<Vec<u8>>,
-    /// The manifests and blobs that would count towards quotas again.
+    /// The deleted manifests and blobs.
     returning: BTreeSet<Digest>,
+    /// The manifests, and all blobs that they name.
+    needed: BTreeSet<Digest>,
 }
 
 /// Brings the deleted manifests back and moves the tag: both or neither.
@@ -87,7 +89,7 @@ fn refusal(state: &State<'_>, rollback: &TagRollback, revival: &mut Revival) -> 
         return Ok(Some(Refusal::ManifestUnknown));
     }
 
-    let Revival { revived, returning } = revival;
+    let Revival { revived, returning, needed } = revival;
     for part in deleted {
         if state.exists(&keys::manifest(repository, part))? {
             continue;
@@ -101,7 +103,9 @@ fn refusal(state: &State<'_>, rollback: &TagRollback, revival: &mut Revival) -> 
         }
         revived.insert(keys::manifest(repository, part));
         returning.insert(*part);
+        needed.insert(*part);
         for blob in former.record.named() {
+            needed.insert(blob);
             if quotas::is_set_aside(state, repository, &blob)? {
                 returning.insert(blob);
             }
@@ -117,7 +121,9 @@ fn refusal(state: &State<'_>, rollback: &TagRollback, revival: &mut Revival) -> 
     }
     let returning_bytes = sizes::total_bytes(state, returning)?;
     let may_be_signature = tag.companion_of().is_some();
-    quotas::refusal(state, repository, Growth { new_bytes: 0, returning_bytes, may_be_signature })
+    let mut growth = Growth { returning_bytes, may_be_signature, ..Growth::default() };
+    growth.add_held(needed.iter().copied());
+    quotas::refusal(state, repository, &growth)
 }
 
 /// The record of a deleted manifest. If the record lacks the entry among the referrers, that is taken from the command.

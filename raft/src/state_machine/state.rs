@@ -33,6 +33,9 @@ const ENTRY_ROWS: usize = 10_000;
 /// A key and its stored value.
 pub(super) type Row = (Vec<u8>, Vec<u8>);
 
+/// What the chunk had written to some rows before they were overwritten; `None` for a row that it had not written.
+pub(super) type Overwritten = BTreeMap<Vec<u8>, Option<Option<Vec<u8>>>>;
+
 /// The requests that the state remembers. They are also kept in memory, because almost every lookup finds nothing.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Requests {
@@ -47,6 +50,8 @@ pub(crate) struct State<'a> {
     reader: &'a dyn Reader,
     /// The rows that this chunk has written. `None` marks a deleted row.
     writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The rows with a bearing on quotas that were written since the quotas were last counted.
+    overwritten: Overwritten,
     members: BTreeSet<NodeId>,
     index: u64,
     /// How many changes of tags and manifests the current entry has made.
@@ -83,6 +88,7 @@ impl<'a> State<'a> {
         Self {
             reader,
             writes: BTreeMap::new(),
+            overwritten: BTreeMap::new(),
             members,
             index: 0,
             changes: 0,
@@ -368,13 +374,35 @@ impl<'a> State<'a> {
     }
 
     pub(super) fn put_raw(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.written += 1;
-        self.writes.insert(key, Some(value));
+        self.write(key, Some(value));
     }
 
     pub(super) fn delete(&mut self, key: Vec<u8>) {
+        self.write(key, None);
+    }
+
+    fn write(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.written += 1;
-        self.writes.insert(key, None);
+        if self.rules.all_quotas().is_empty() || keys::holding_of(&key).is_none() {
+            self.writes.insert(key, value);
+            return;
+        }
+        let earlier = self.writes.insert(key.clone(), value);
+        self.overwritten.entry(key).or_insert(earlier);
+    }
+
+    /// Takes the rows with a bearing on quotas that were written since the last call.
+    pub(super) fn take_overwritten(&mut self) -> Overwritten {
+        std::mem::take(&mut self.overwritten)
+    }
+
+    /// The stored value that a row had before some rows were overwritten.
+    pub(super) fn raw_before(&self, overwritten: &Overwritten, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        match overwritten.get(key) {
+            Some(Some(written)) => Ok(written.clone()),
+            Some(None) => self.reader.get(key),
+            None => self.raw(key),
+        }
     }
 
     /// Deletes a row, and its parts if it is a long row.

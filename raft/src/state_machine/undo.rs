@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_storage::{Digest, StorageError};
 
 use super::manifests::Keep;
+use super::quotas::Growth;
 use super::{Applied, State, blobs, blocks, history, keys, manifests, quotas, repositories, sizes, tags};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{UnchangedRepository, UndoAction, UndoStep};
@@ -54,39 +55,36 @@ pub(super) fn take_within_quotas(state: &mut State<'_>, steps: &[UndoStep]) -> A
 
 /// The refusal if the manifests that some steps revive, together with their deleted blobs, do not fit into a quota.
 fn quota_refusal(state: &State<'_>, steps: &[UndoStep]) -> Result<Option<Refusal>, StorageError> {
+    let mut needed = BTreeMap::<&RepositoryName, BTreeSet<Digest>>::new();
     let mut returning = BTreeMap::<&RepositoryName, BTreeSet<Digest>>::new();
-    let mut looked_up = BTreeSet::new();
     for UndoStep { repository, action } in steps {
         let UndoAction::Revive(digest) = action else { continue };
         if state.rules().quotas(repository).next().is_none() {
             continue;
         }
         let Some(former) = state.get::<FormerManifest>(&keys::former(repository, digest))? else { continue };
-        let digests = returning.entry(repository).or_default();
-        digests.insert(*digest);
+        let needed = needed.entry(repository).or_default();
+        let returning = returning.entry(repository).or_default();
+        returning.insert(*digest);
         for blob in former.record.named() {
-            if looked_up.insert((repository, blob)) && quotas::is_set_aside(state, repository, &blob)? {
-                digests.insert(blob);
+            if needed.insert(blob) && quotas::is_set_aside(state, repository, &blob)? {
+                returning.insert(blob);
             }
         }
     }
 
     // Several repositories can share a quota.
-    let mut needed_by_quota = BTreeMap::<&str, u64>::new();
+    let mut growths = BTreeMap::<&str, Growth>::new();
     for (repository, digests) in returning {
         let bytes = sizes::total_bytes(state, &digests)?;
         for quota in state.rules().quotas(repository) {
-            let needed_bytes = needed_by_quota.entry(quota.repositories.as_str()).or_default();
-            *needed_bytes = needed_bytes.saturating_add(bytes);
-            let returning_bytes = if state.level()? >= level::TEAM_QUOTAS { *needed_bytes } else { 0 };
-            let used_bytes = quotas::used(quota, returning_bytes, |key| state.get(key), |key| state.get(key))?;
-            if used_bytes.saturating_add(*needed_bytes) > quota.bytes {
-                return Ok(Some(Refusal::QuotaExceeded {
-                    repositories: quota.repositories.clone(),
-                    limit_bytes: quota.bytes,
-                    used_bytes,
-                    needed_bytes: *needed_bytes,
-                }));
+            let growth = growths.entry(quota.repositories.as_str()).or_default();
+            growth.add_held(digests.iter().chain(needed.get(repository).into_iter().flatten()).copied());
+            let has_allowance = state.level()? >= level::TEAM_QUOTAS;
+            let sum = if has_allowance { &mut growth.returning_bytes } else { &mut growth.new_bytes };
+            *sum = sum.saturating_add(bytes);
+            if let Some(refusal) = quotas::exceeded(state, [quota], growth)? {
+                return Ok(Some(refusal));
             }
         }
     }

@@ -1,11 +1,13 @@
 //! The HTTP API for promotions, which copy images to other repositories with everything that belongs to them.
 //!
 //! [`plan`] finds the parts of an image and checks everything that can be known beforehand, [`copy`] adds them to the target
-//! without any tag, and then one log entry moves all tags, including those of [`companions`].
+//! without any tag, and then one log entry moves all tags, including those of [`companions`]. [`whole`] copies
+//! whole repositories instead.
 
 mod companions;
 mod copy;
 mod plan;
+mod whole;
 
 use std::collections::BTreeSet;
 
@@ -19,7 +21,7 @@ use uuid::Uuid;
 
 use super::documents::refused;
 use crate::access::audit::{AuditOperation, AuditVerb};
-use crate::http::error::{Code, HttpError};
+use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::freshness::Freshness;
 use crate::http::operations::OperationNotes;
 use crate::http::record::HandlerNotes;
@@ -28,6 +30,7 @@ use crate::node::Node;
 use crate::values::name;
 use companions::CompanionTags;
 use plan::{PromotionPlan, PromotionRoute};
+pub(crate) use whole::PromotedRepository;
 
 /// The most images and namespaces of one request, and its largest body in bytes.
 const IMAGES_MAX: usize = 100;
@@ -51,7 +54,11 @@ pub(crate) struct Promotions {
     /// Refuse unless new pods in each of these namespaces could run the promoted images.
     #[serde(default)]
     pub(crate) admitted_in: Vec<String>,
-    /// Only check the promotion, except against quotas. Nothing is fetched or copied.
+    /// Copy whole repositories, with their untagged images, and the order, ages, pushers and last pulls of all. Each source
+    /// and target is then a repository, or both are `PATH/**`. Needs the permission `manage` for the targets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) all: bool,
+    /// Only check the promotion. Nothing is fetched or copied.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dry_run: bool,
 }
@@ -75,6 +82,9 @@ pub(crate) struct Promoted {
     pub(crate) revision: u64,
     /// In the order of the request.
     pub(crate) images: Vec<PromotedImage>,
+    /// What `all` has copied instead; missing otherwise.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) repositories: Vec<PromotedRepository>,
     /// What was left out, or could not be checked.
     pub(crate) warnings: Vec<String>,
     /// Whether nothing was changed, because this was a dry run; missing otherwise.
@@ -99,7 +109,7 @@ pub(crate) struct PromotedImage {
 
 /// Copies images with all platforms and attachments to other repositories, and then moves all their tags at one revision.
 ///
-/// After an error, no tag has moved. Repeating the request is safe.
+/// After an error, no tag has moved, except with `all`, which copies one repository after the other. Repeating the request is safe.
 #[cfg_attr(test, utoipa::path(
     request_body = Promotions,
     responses(
@@ -131,7 +141,7 @@ pub(crate) async fn promote_images(
     promotions: Promotions,
     shown: &[PromotedImage],
 ) -> Result<Promoted, HttpError> {
-    let Promotions { images, admitted_in, dry_run } = promotions;
+    let Promotions { images, admitted_in, all, dry_run } = promotions;
     if images.is_empty() || images.len() > IMAGES_MAX || admitted_in.len() > NAMESPACES_MAX {
         return Err(refused(format_args!(
             "a promotion has 1 to {IMAGES_MAX} images, and up to {NAMESPACES_MAX} namespaces"
@@ -144,6 +154,12 @@ pub(crate) async fn promote_images(
     notes.set(images.iter().map(|one| operation(&one.source, &one.target)));
     notes.set_dry_run(dry_run);
     node.consensus.read_barrier().await?;
+    if all && !admitted_in.is_empty() {
+        return Err(refused("admission can only be checked for single images, not for whole repositories"));
+    }
+    if all {
+        return Box::pin(whole::promote_all(node, request, images, dry_run)).await;
+    }
     let mut routes = Vec::new();
     let mut targets = BTreeSet::new();
     for Promotion { source, target } in &images {
@@ -166,13 +182,15 @@ pub(crate) async fn promote_images(
     for (plan, shown) in plans.iter().zip(shown) {
         plan.check_as_shown(node, shown)?;
     }
+    let (plans, sizes) = blocking_http(move || copy::sizes(&plans).map(|sizes| (plans, sizes))).await?;
+    copy::check_quotas(node, sizes).await?;
     if dry_run {
         // A dry run changes nothing, so its record names nothing as affected.
         request.extensions_mut().remove::<HandlerNotes>();
         let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
         let revision = node.consensus.applied_index();
         warnings.dedup();
-        return Ok(Promoted { revision, images, warnings, dry_run });
+        return Ok(Promoted { revision, images, repositories: Vec::new(), warnings, dry_run });
     }
     let also = plans.iter().flat_map(|plan| [plan.route.to_string(), plan.route.source.name.to_string()]).collect();
     request.extensions_mut().insert(HandlerNotes { also, ..HandlerNotes::default() });
@@ -186,7 +204,7 @@ pub(crate) async fn promote_images(
     let images = plans.iter().map(PromotionPlan::result).collect::<Result<_, _>>()?;
     let revision = move_tags(node, &plans, shown, &mut warnings).await?;
     warnings.dedup();
-    Ok(Promoted { revision, images, warnings, dry_run })
+    Ok(Promoted { revision, images, repositories: Vec::new(), warnings, dry_run })
 }
 
 /// A promotion as the audit log records it.

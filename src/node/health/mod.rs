@@ -8,7 +8,7 @@ pub(crate) mod of_members;
 pub(crate) mod of_node;
 mod of_restore;
 mod of_speed;
-mod of_state;
+pub(crate) mod of_state;
 mod of_storage;
 mod of_time;
 pub(crate) mod tasks;

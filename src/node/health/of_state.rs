@@ -122,7 +122,8 @@ fn document_limits(names: &[DocumentName]) -> Vec<Problem> {
     found
 }
 
-fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
+/// One problem for each quota that is nearly full.
+pub(crate) fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
     let mut found = Vec::new();
     for quota in node.consensus.rules().all_quotas() {
         let below = if quota.folder().is_some() { "/any" } else { "" };
@@ -136,7 +137,11 @@ fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
                 ByteSize(used),
                 ByteSize(quota.bytes)
             );
-            let remedy = "Delete images, or raise the limit in the document that `flotilla get retention` prints";
+            let remedy = format!(
+                "See `flotilla repository space {}`. Delete images, or raise the limit in the document that `flotilla get \
+                 retention` prints",
+                quota.path()
+            );
             found.push(Problem::new(ProblemKind::QuotaNearlyFull, &quota.repositories, message, remedy));
         }
     }

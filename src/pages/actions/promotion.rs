@@ -92,7 +92,8 @@ async fn promote(step: &ActionStep<'_>, dry_run: bool, shown: &[PromotedImage]) 
         return Err(invalid("name the repository to which the image is promoted"));
     }
     let images = vec![Promotion { source: source(step)?, target: target.to_owned() }];
-    promote_images(step.node, step.request, Promotions { images, admitted_in: Vec::new(), dry_run }, shown).await
+    promote_images(step.node, step.request, Promotions { images, admitted_in: Vec::new(), all: false, dry_run }, shown)
+        .await
 }
 
 /// The image as the command line names it.

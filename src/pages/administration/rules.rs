@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use super::{Topic, checks, documents, with_full_stop};
 use crate::admission::metrics::Denial;
 use crate::api::last_hour;
-use crate::api::repositories::QuotaUse;
+use crate::api::space::QuotaUse;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::{client, query};
 use crate::node::Node;

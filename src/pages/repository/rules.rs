@@ -10,7 +10,7 @@ use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use crate::access::{ADMINS, Client};
-use crate::api::repositories::QuotaUse;
+use crate::api::space::QuotaUse;
 use crate::documents::access::Permission;
 use crate::pages::addresses;
 use crate::pages::ui;
@@ -43,13 +43,7 @@ impl RepositoryRules {
     pub(super) fn read(view: &View, rules: &Rules, repository: &RepositoryName) -> Result<Self, StorageError> {
         let mut quotas = Vec::new();
         for quota in rules.quotas(repository) {
-            if let Some(used_bytes) = view.used_bytes(quota, repository)? {
-                quotas.push(QuotaUse {
-                    repositories: quota.repositories.clone(),
-                    used_bytes,
-                    limit_bytes: quota.bytes,
-                });
-            }
+            quotas.extend(view.quota_content(quota, repository)?.map(|content| QuotaUse::new(quota, content)));
         }
         let mut subjects = BTreeMap::<String, Vec<Permission>>::new();
         for (who, may) in view.subjects_with_access(repository)? {

@@ -106,7 +106,7 @@ fn table(list: &TeamList) -> Markup {
             td.name { (ui::named(Icon::Team, &name_and_paths(team))) }
             td.wrap data-label="Owners" { (owners(team)) }
             td.number data-label="Repositories" { (ui::number(storage.repositories)) }
-            td.number data-label="Storage" { (storage.size()) }
+            td.number data-label="Storage" { (storage.size) }
             td.wrap.quota { small { (storage.fullest_quota()) } }
         }
     } };

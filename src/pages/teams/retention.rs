@@ -8,7 +8,7 @@ use super::overview::{TeamOverview, no_such_team};
 use super::parts::Paging;
 use super::storage::meter;
 use crate::api::documents::editing;
-use crate::api::repositories::QuotaUse;
+use crate::api::space::QuotaUse;
 use crate::documents::retention::form::FormRule;
 use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;

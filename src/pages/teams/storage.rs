@@ -5,7 +5,8 @@ use flotilla_raft::rules::{Quota, Rules};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use crate::api::repositories::{PathStorage, QuotaUse};
+use crate::api::repositories::{PathStorage, size_of_paths};
+use crate::api::space::QuotaUse;
 use crate::documents::teams::Team;
 use crate::pages::ui;
 use crate::registry::view::View;
@@ -13,7 +14,8 @@ use crate::registry::view::View;
 /// The repositories in all paths of a team.
 pub(super) struct TeamStorage {
     pub(super) repositories: u64,
-    bytes: u64,
+    /// What it holds without deleted images, for people.
+    pub(super) size: String,
     /// The quotas within its paths.
     pub(super) quotas: Vec<QuotaUse>,
     /// The `repositories` of a quota for the whole team; empty if it has several paths.
@@ -29,22 +31,22 @@ impl TeamStorage {
             _ => Vec::new(),
         };
         let repositories = paths.iter().map(|path| path.repositories).sum();
-        let bytes = paths.iter().map(|path| path.bytes).sum();
-        Ok(Self { repositories, bytes, quotas, whole })
-    }
-
-    pub(super) fn size(&self) -> String {
-        ByteSize(self.bytes).to_string()
+        // The figure must agree with the percentage below it.
+        let size = match quotas.iter().find(|quota| whole.contains(&quota.repositories)) {
+            Some(quota) => ByteSize(quota.used_bytes).to_string(),
+            None => size_of_paths(&paths),
+        };
+        Ok(Self { repositories, size, quotas, whole })
     }
 
     /// How full the fullest quota is.
     pub(super) fn fullest_quota(&self) -> Markup {
-        let Some(quota) = self.quotas.iter().max_by_key(|quota| percent(quota)) else {
+        let Some(quota) = self.quotas.iter().max_by_key(|quota| quota.percent()) else {
             return html! { "No quota of its own" };
         };
         html! {
             (meter(quota))
-            (percent(quota)) "% of " (ByteSize(quota.limit_bytes).to_string())
+            (quota.percent()) "% of " (ByteSize(quota.limit_bytes).to_string())
             @if !self.whole.contains(&quota.repositories) { " for " code { (quota.name()) } }
         }
     }
@@ -53,8 +55,4 @@ impl TeamStorage {
 /// How full a quota is, as a bar.
 pub(super) fn meter(quota: &QuotaUse) -> Markup {
     ui::meter(&format!("Use of the quota for {}", quota.name()), quota.used_bytes, quota.limit_bytes)
-}
-
-fn percent(quota: &QuotaUse) -> u64 {
-    quota.used_bytes.saturating_mul(100).checked_div(quota.limit_bytes).unwrap_or(100)
 }

@@ -107,7 +107,7 @@ fn figures(overview: &TeamOverview) -> Markup {
         None => "–".to_owned(),
     };
     html! { div.stats {
-        (ui::stat("Storage", storage.size(), storage.fullest_quota()))
+        (ui::stat("Storage", &storage.size, storage.fullest_quota()))
         (ui::stat("Repositories", ui::number(storage.repositories), format!("In {paths}")))
         (pulls(overview))
         (ui::stat("Members", members, format!("And {owners}")))

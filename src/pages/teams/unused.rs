@@ -71,7 +71,6 @@ fn table(list: &UnusedList, rows: &Markup, paging: &Paging) -> Markup {
             " " (MEANING)
             @if listed < list.total { " Only the largest " (ui::number(listed)) " are listed." }
         }
-        p { "Deleting an image makes room in a quota at once, except for the layers that other images share." }
         (ui::flowing_table("List of unused images", &head, rows))
         (paging.pager(list.images.len(), "The largest come first."))
     }

@@ -192,6 +192,7 @@ impl Maintenance {
             let result = async {
                 if self.leads() {
                     self.finish_deletions().await?;
+                    self.count_quotas().await?;
                 }
                 if self.is_something_due().await? {
                     let (collected, _) = self.collect_due(RunBy::Leader).await?;
@@ -275,6 +276,15 @@ impl Maintenance {
             return false;
         }
         leads
+    }
+
+    /// Continues to count what new quotas and rules have left to count.
+    async fn count_quotas(&self) -> Result<(), StorageError> {
+        let consensus = self.consensus.clone();
+        if blocking(move || consensus.registry().is_count_due(&consensus.rules())).await?? {
+            self.blobs.count_quotas(None).await?;
+        }
+        Ok(())
     }
 
     async fn is_something_due(&self) -> Result<bool, StorageError> {

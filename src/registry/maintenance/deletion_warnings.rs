@@ -6,9 +6,9 @@ use flotilla_raft::{Registry, RepositoryName, Tag, WholeState};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
-use super::Maintenance;
 use super::blind_spots::BlindSpot;
 use super::image_use::{ImageUse, UseEvidence};
+use super::{FreedSpace, Maintenance};
 use crate::access::fairness;
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_in_turn};
@@ -35,7 +35,7 @@ pub(crate) struct PlannedDeletion {
 }
 
 impl Maintenance {
-    /// The warnings about a deletion. The caller must have checked that the client may manage the repository.
+    /// The warnings about a deletion, and what it frees. The caller must have checked that the client may manage the repository.
     ///
     /// # Errors
     /// 429 if the client gets no turn, 503 without a quorum.
@@ -44,7 +44,7 @@ impl Maintenance {
         view: &View,
         repository: &RepositoryName,
         deletion: PlannedDeletion,
-    ) -> Result<Vec<String>, HttpError> {
+    ) -> Result<(Vec<String>, FreedSpace), HttpError> {
         let turn = fairness::turn().await?;
         let may_audit = view.client().may(Permission::Audit, None);
         let in_force = self.documents().clone();
@@ -54,7 +54,9 @@ impl Maintenance {
             repository: repository.clone(),
             found: DeletedInUse::default(),
         };
+        let maintenance = self.clone();
         blocking_in_turn(turn, move || {
+            let freed = maintenance.freed_by(&search.repository, &deletion)?;
             search.add_all(&deletion)?;
             let mut warnings = Vec::new();
             let name = &search.repository;
@@ -72,7 +74,7 @@ impl Maintenance {
             }
             warnings.dedup();
             warnings.extend(search.warnings(may_audit));
-            Ok::<_, StorageError>(warnings)
+            Ok::<_, StorageError>((warnings, freed))
         })
         .await
     }

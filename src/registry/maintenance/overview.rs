@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 
+use super::freeing::Freeing;
 use super::retention::MEASURED_MAX;
 use super::{CollectError, Maintenance};
 use crate::documents::retention::RetentionRules;
@@ -57,7 +58,7 @@ impl Maintenance {
             if repository.holds_scans() {
                 continue;
             }
-            // Each manifest with the number of tags that it loses, as `size_of` wants them.
+            // Each manifest with the number of tags that it loses, as `add_unneeded` wants them.
             let mut manifests = HashMap::new();
             let mut due_times_ms = Vec::new();
             for row in registry.walk_manifests(&repository) {
@@ -79,9 +80,12 @@ impl Maintenance {
             }
 
             let is_followed = registry.follow_of(&repository)?.is_some();
+            let images = manifests.len() as u64;
+            let mut freeing = Freeing::default();
+            self.add_unneeded(&rules, &repository, manifests, &mut freeing)?;
             search.repositories.push(UntaggedCount {
-                images: manifests.len() as u64,
-                bytes: self.size_of(&repository, manifests)?,
+                images,
+                bytes: freeing.bytes(),
                 due_ms: if is_followed { None } else { due_times_ms.into_iter().min() },
                 is_followed,
                 is_cached: upstreams.iter().any(|upstream| upstream.remote(&repository).is_some()),

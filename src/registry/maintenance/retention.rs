@@ -15,6 +15,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::companions::TagRole;
+use super::freeing::{FreedSpace, Freeing};
 use super::in_use::{COMMAND_TIMEOUT, InUse, LEADER_TIMEOUT};
 use super::newest::{NewestTags, TagPosition};
 use super::notice::NOTICE;
@@ -93,8 +94,8 @@ pub(crate) struct Expired {
     /// The first expired tags, up to the requested number.
     pub(crate) tags: Vec<ExpiredTag>,
     pub(crate) total: u64,
-    /// The size of the blobs that are no longer needed once the expired tags are deleted, in bytes.
-    pub(crate) bytes: u64,
+    /// What deleting the expired tags frees.
+    pub(crate) freed: FreedSpace,
     /// The first images without a tag that a rule deletes now or later, up to the requested number.
     pub(crate) untagged: Vec<(RepositoryName, Untagged)>,
     pub(crate) untagged_total: u64,
@@ -153,6 +154,8 @@ impl Maintenance {
             } else {
                 None
             };
+            let planned = tried.as_ref().unwrap_or(&in_force);
+            let mut freeing = Freeing::default();
             maintenance.each_repository(&rules, |repository, kept| {
                 let mut manifests = HashMap::new();
                 maintenance.each_expired(repository, kept, &in_use, &BTreeMap::new(), |tag| {
@@ -165,15 +168,15 @@ impl Maintenance {
                     }
                     Ok(())
                 })?;
-                expired.bytes += maintenance.size_of(repository, manifests)?;
+                maintenance.add_unneeded(planned, repository, manifests, &mut freeing)?;
                 let Some(kept) = kept else { return Ok(()) };
-                let untagged =
-                    maintenance.untagged(repository, tried.as_ref().unwrap_or(&in_force), Some(kept), &in_use)?;
+                let untagged = maintenance.untagged(repository, planned, Some(kept), &in_use)?;
                 expired.untagged_total += untagged.len() as u64;
                 let left = limit.saturating_sub(expired.untagged.len());
                 expired.untagged.extend(untagged.into_iter().take(left).map(|one| (repository.clone(), one)));
                 Ok(())
             })?;
+            expired.freed = maintenance.freed_space(&in_force, &freeing)?;
             Ok::<_, StorageError>(expired)
         });
         Ok(expired.await??)
@@ -558,40 +561,6 @@ impl Maintenance {
             }
         }
         Ok(())
-    }
-
-    /// The size of the blobs that a repository no longer needs once some manifests lose tags. `manifests` has the
-    /// number of tags that each manifest loses.
-    pub(super) fn size_of(
-        &self,
-        repository: &RepositoryName,
-        manifests: HashMap<Digest, usize>,
-    ) -> Result<u64, StorageError> {
-        let registry = self.consensus.registry();
-        let mut uses = HashMap::<Digest, u64>::new();
-        let mut bytes = 0;
-        let mut unneeded = HashMap::new();
-        for (digest, tags) in manifests {
-            if registry.tags_of(repository, &digest, None, tags + 1)?.len() > tags {
-                continue;
-            }
-            for (part, record) in ImageGraph::new(registry, repository).manifests(digest)? {
-                let is_tagged = part != digest && !registry.tags_of(repository, &part, None, 1)?.is_empty();
-                if !is_tagged && let Some(record) = record {
-                    unneeded.insert(part, record);
-                }
-            }
-        }
-        for manifest in unneeded.into_values() {
-            bytes += manifest.size;
-            for blob in &manifest.blobs {
-                *uses.entry(*blob).or_default() += 1;
-            }
-        }
-        for (blob, count) in uses {
-            bytes += registry.link(repository, &blob)?.filter(|link| link.uses <= count).map_or(0, |link| link.size);
-        }
-        Ok(bytes)
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! This checks the whole plan before its first step. Apply checks each log entry again, because clients keep pushing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use flotilla_raft::rules::Rules;
-use flotilla_raft::{Registry, RepositoryName, UndoAction, UndoStep};
+use flotilla_raft::rules::{Quota, Rules};
+use flotilla_raft::{Refusal, Registry, RepositoryName, UndoAction, UndoStep};
 use flotilla_storage::{Digest, StorageError};
 
 /// The message if apply refuses steps that the plan has accepted.
@@ -23,39 +23,16 @@ pub(super) fn refusal(registry: &Registry, rules: &Rules, steps: &[UndoStep]) ->
         }
     }
 
-    let mut added = BTreeMap::<&str, u64>::new();
+    let mut returning = BTreeMap::new();
     for (repository, manifests) in revived {
-        let bytes = returning_bytes(registry, repository, &manifests)?;
-        for quota in rules.quotas(repository) {
-            let added_bytes = added.entry(quota.repositories.as_str()).or_default();
-            *added_bytes = added_bytes.saturating_add(bytes);
-            if registry.used_bytes_after(quota, *added_bytes)? > quota.bytes {
-                return Ok(Some(format!(
-                    "the images that would return to {repository} exceed a quota: narrow the undo with --repository, \
-                     --since or --until, or ask an administrator"
-                )));
-            }
-        }
+        returning.insert(repository.clone(), registry.deleted_content(repository, &manifests)?);
     }
-    Ok(None)
-}
-
-/// The size of some deleted manifests, and of the deleted blobs that they name.
-fn returning_bytes(
-    registry: &Registry,
-    repository: &RepositoryName,
-    manifests: &[Digest],
-) -> Result<u64, StorageError> {
-    let mut bytes: u64 = 0;
-    let mut blobs = BTreeSet::new();
-    for digest in manifests {
-        let Some(former) = registry.former_manifest(repository, digest)? else { continue };
-        let record = former.record;
-        bytes = bytes.saturating_add(record.size);
-        blobs.extend(record.blobs.into_iter().chain(record.either).chain(record.mentions));
-    }
-    for blob in &blobs {
-        bytes = bytes.saturating_add(registry.set_aside_bytes(repository, blob)?);
-    }
-    Ok(bytes)
+    let Some(Refusal::QuotaExceeded { repositories, .. }) = registry.over_quotas(rules, &returning)? else {
+        return Ok(None);
+    };
+    Ok(Some(format!(
+        "the images that would return exceed a quota, that for {}: narrow the undo with --repository, --since or --until, \
+         or ask an administrator",
+        Quota::in_words(&repositories)
+    )))
 }

@@ -65,9 +65,9 @@ impl SessionGuard {
                 let registry = consensus.registry();
                 let rules = consensus.rules();
                 if let Some(refusal) = registry.over_quota(&rules, repository, &digest, size)?
-                    && !registry.has_room_for_signature(&rules, repository, size)?
+                    && !registry.has_room_for_signature(&rules, repository, &digest, size)?
                 {
-                    return Err(UploadError::Refused(refusal));
+                    return Err(UploadError::Refused(Box::pin(consensus.explained(refusal)).await));
                 }
 
                 let StagedDigests { content: actual, sums } = file.writer.digests(digest.algorithm()).await?;

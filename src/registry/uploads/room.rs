@@ -42,19 +42,29 @@ impl SessionGuard {
         let named = digest.unwrap_or_else(|| Digest::of(Algorithm::Sha256, self.session.id.as_bytes()));
         blobs.make_room(repository, &named, size).await?;
         let Some(refusal) = registry.over_quota(&rules, repository, &named, size)? else { return Ok(()) };
-        if registry.has_room_for_signature(&rules, repository, size)? {
+        if registry.has_room_for_signature(&rules, repository, &named, size)? {
             return Ok(());
         }
 
-        // A blob that the repository already holds needs no room. Without the digest, the upload may be any blob that
-        // is large enough.
-        let registry = registry.clone();
-        let repository = repository.clone();
-        if digest.is_none() && blocking(move || registry.has_blob_of_at_least(&repository, size)).await?? {
-            return Ok(());
+        // A blob that a quota already counts needs no room. Without the digest, the upload may be any blob that is
+        // large enough.
+        if digest.is_none() {
+            let registry = registry.clone();
+            let repository = repository.clone();
+            let may_fit = blocking(move || {
+                for quota in rules.quotas(&repository) {
+                    if !registry.fits(quota, &named, size)? && !registry.may_hold_already(quota, &repository, size)? {
+                        return Ok(false);
+                    }
+                }
+                Ok::<_, StorageError>(true)
+            });
+            if may_fit.await?? {
+                return Ok(());
+            }
         }
         self.session.cancel();
-        Err(UploadError::Refused(refusal))
+        Err(UploadError::Refused(Box::pin(blobs.consensus().explained(refusal)).await))
     }
 
     async fn check_disk(&self, length: u64) -> Result<(), UploadError> {

@@ -5,6 +5,7 @@ mod blocked_blobs;
 mod content;
 mod history;
 mod repository;
+mod space;
 mod team;
 
 use std::collections::{BTreeMap, HashSet};
@@ -12,7 +13,6 @@ use std::sync::Arc;
 
 use actix_web::{HttpRequest, web};
 use flotilla_raft::pull_counts::PullCounts;
-use flotilla_raft::rules::Quota;
 use flotilla_raft::second_site::{FollowScope, HistoryMark, PrimaryPosition};
 use flotilla_raft::{
     Change, DocumentName, Place, Registry, RepositoryDeletion, RepositoryName, RepositorySize, UpstreamVisibility,
@@ -283,25 +283,6 @@ impl View {
         let is_full = changes.len() == limit;
         changes.retain(|(_, change)| self.sees(&change.repository));
         Ok(VisibleChanges { changes, end, is_full })
-    }
-
-    /// How many bytes of a quota on a repository are used. That includes other repositories, so it is `None` unless the
-    /// quota limits this client, or the client may audit.
-    pub(crate) fn used_bytes(&self, quota: &Quota, repository: &RepositoryName) -> Result<Option<u64>, StorageError> {
-        let may_know = self.client.may(Permission::Audit, None) || self.client.may(Permission::Push, Some(repository));
-        if !may_know {
-            return Ok(None);
-        }
-        self.registry.used_bytes(quota).map(Some)
-    }
-
-    /// How many repositories a path has, and the sum of their sizes in bytes; `None` unless the client may audit, or
-    /// owns the path.
-    pub(crate) fn path_size(&self, path: &RepositoryName) -> Result<Option<(u64, u64)>, StorageError> {
-        if self.client.confined_to(Permission::Audit).is_some_and(|teams| !teams.paths().contains(path)) {
-            return Ok(None);
-        }
-        self.registry.path_size(path).map(Some)
     }
 
     /// How many days the counts of pulls cover.

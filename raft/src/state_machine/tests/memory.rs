@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::preconditions::assert_unchanged;
 use crate::answer::Answer;
 use crate::command::{Command, Proposal};
+use crate::state_machine::quotas::RowSource;
 use crate::state_machine::{ClusterLayout, Reader, Requests, State, apply, decide, load_rules};
 use crate::wire::{self, Kind};
 
@@ -31,6 +32,12 @@ impl Reader for Memory {
         let from = after.map_or(Bound::Included(prefix), Bound::Excluded);
         let rows = self.rows.range::<[u8], _>((from, Bound::Unbounded)).take_while(|(key, _)| key.starts_with(prefix));
         Ok(rows.take(limit).map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+}
+
+impl RowSource for Memory {
+    fn read<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
+        Ok(self.row(key))
     }
 }
 

@@ -7,6 +7,7 @@ mod memory;
 mod owners;
 mod preconditions;
 mod pull_counts;
+mod quota_counts;
 mod replicas;
 mod scenario;
 mod space;

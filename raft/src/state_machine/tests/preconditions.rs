@@ -57,6 +57,7 @@ fn samples() -> Vec<Command> {
     samples.extend(wire_tests::restore_commands());
     samples.push(wire_tests::sighting());
     samples.extend(wire_tests::visibility_and_logout());
+    samples.extend(wire_tests::quota_and_copy_commands());
     let follow = FollowCommand { name: "follow/main".parse().unwrap(), since: 0, action: FollowAction::Lead };
     samples.push(Command::Follow(Box::new(follow)));
     samples

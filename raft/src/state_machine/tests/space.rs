@@ -6,13 +6,14 @@ use super::undo::{after, play};
 use crate::answer::{Outcome, Refusal};
 use crate::records::ManifestRecord;
 use crate::rules::Quota;
-use crate::state_machine::{Reader, keys, used};
+use crate::state_machine::quotas::content;
+use crate::state_machine::{Reader, keys};
 
-fn quota(repositories: &str, bytes: u64) -> String {
+pub(super) fn quota(repositories: &str, bytes: u64) -> String {
     format!(r#"space {{"retained":[],"quotas":[{{"repositories":"{repositories}","bytes":{bytes}}}]}}"#)
 }
 
-fn is_full(memory: &mut Memory, line: &str) -> bool {
+pub(super) fn is_full(memory: &mut Memory, line: &str) -> bool {
     matches!(memory.one(command(line)).result, Err(Refusal::QuotaExceeded { .. }))
 }
 
@@ -71,10 +72,8 @@ proptest::proptest! {
             assert!(finish(&mut memory, &line));
         }
         play(&mut memory, &quota("a/b/c/d{,/**}", 1000));
-        for limit in [0, 1000] {
-            let of = |path| used(&Quota::for_path(path, limit), 0, |key| Ok(memory.row(key)), |key| Ok(memory.row(key)));
-            assert_eq!(of("a/b/c/d").unwrap(), of("a").unwrap());
-        }
+        let of = |path| content(&memory, &Quota::for_path(path, 0), None).unwrap();
+        assert_eq!(of("a/b/c/d"), of("a"));
         for place in places {
             assert!(finish(&mut memory, &format!("shelve {place}")));
         }

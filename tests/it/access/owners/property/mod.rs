@@ -1,5 +1,5 @@
 //! Invariant I49: after any sequence of an owner's requests, every client's rights and every stored thing outside the
-//! team are as before, and no response has named anything there.
+//! team are as before, and no response has named anything there. The team's quota counts each layer once.
 //!
 //! A run has rounds. Before each, the administrator changes the [`world`], and the facts of each [`site`] are read.
 //! Then the owner makes some [`moves`]. `FLOTILLA_SEED` repeats a run, and `OWNER_MOVES` sets its length.
@@ -167,7 +167,7 @@ impl<'a> Run<'a> {
                 .await
                 .with_context(|| format!("at site {number}"))?;
         }
-        Ok(())
+        self.sites[0].check_quota("pay").await
     }
 
     async fn wait_for_followers(&self) -> Result<()> {

@@ -246,13 +246,17 @@ impl Generator {
     }
 
     fn pushing(&mut self, repository: &str) -> Vec<Attempt> {
-        let image = Image::random(&mut self.random, &[]);
-        let config = image.blobs[0].clone();
-        let upload = format!("/v2/{repository}/blobs/uploads/?digest={}", sha256(&config));
-        vec![
-            Legitimate.send(Method::POST, &upload, config),
-            Legitimate.send(Method::PUT, &format!("/v2/{repository}/manifests/v1"), image.manifest),
-        ]
+        let config = Image::random(&mut self.random, &[]).blobs[0].clone();
+        // Repositories share these, so that a quota would notice if it counted them twice.
+        let base = self.pick(&["first base", "second base"]).repeat(1000);
+        let image = Image::of(config, vec![base.into()]);
+        let mut attempts = Vec::new();
+        for blob in image.blobs {
+            let upload = format!("/v2/{repository}/blobs/uploads/?digest={}", sha256(&blob));
+            attempts.push(Legitimate.send(Method::POST, &upload, blob));
+        }
+        attempts.push(Legitimate.send(Method::PUT, &format!("/v2/{repository}/manifests/v1"), image.manifest));
+        attempts
     }
 }
 
@@ -326,6 +330,8 @@ impl Generator {
         for path in ["documents", "retention/plan", "repositories", "deleted-repositories", "unused-images", "audit"] {
             attempts.push(Legitimate.get(&format!("/api/v1/{path}")));
         }
+        attempts.push(Legitimate.get("/api/v1/space?path=pay"));
+        attempts.push(Doubtful.get("/api/v1/space?path=shop"));
         attempts.push(Doubtful.get(&format!("/api/v1/documents?revision={}", self.any_revision())));
         attempts.push(Doubtful.get("/api/v1/access/explain?who=robot:ci&may=pull&repository=pay/app"));
         let search = self.pick(&["/api/v1/audit?who=robot:root", "/api/v1/audit?changes=true", "/ui/audit?format=csv"]);
@@ -486,6 +492,10 @@ impl Generator {
             Forbidden.post("/api/v1/transactions", json!({"changes": [change(outside, &self.secret.digest)]})),
             Forbidden.post("/api/v1/promotions", promotion(&format!("{outside}:v1"), &format!("{inside}:new"))),
             Forbidden.post("/api/v1/promotions", promotion(&format!("{inside}:v1"), &format!("{outside}:new"))),
+            Forbidden
+                .post("/api/v1/promotions", json!({"all": true, "images": [{"source": outside, "target": inside}]})),
+            Forbidden
+                .post("/api/v1/promotions", json!({"all": true, "images": [{"source": inside, "target": outside}]})),
             Doubtful.post(&format!("/v2/{inside}/blobs/uploads/?mount={blob}&from={outside}"), ""),
             Forbidden.get(&format!("/v2/{inside}/blobs/{blob}")),
             Forbidden.delete(&format!("/v2/{outside}/manifests/v1")),

@@ -51,6 +51,35 @@ impl<'a> Site<'a> {
         Ok(facts)
     }
 
+    /// Compares the use of the quota for `PATH/**` with a plain count of distinct manifests and blobs. Untagged images
+    /// count unless a rule has condemned them.
+    pub(super) async fn check_quota(&self, path: &str) -> Result<()> {
+        let page = self.read("images").await?;
+        let is_covered =
+            |row: &&Value| row["repository"].as_str().is_some_and(|name| name.starts_with(&format!("{path}/")));
+        let tags = Vec::from_iter(rows(&page, "tags")?.iter().filter(is_covered));
+        let mut tagged = BTreeMap::new();
+        let mut all = BTreeMap::new();
+        for row in rows(&page, "manifests")?.iter().filter(is_covered) {
+            let mut sizes = Vec::new();
+            for part in rows(row, "blobs")?.iter().chain([row]) {
+                sizes.push((part["digest"].to_string(), part["bytes"].as_u64().context("a size")?));
+            }
+            if tags.iter().any(|tag| tag["repository"] == row["repository"] && tag["digest"] == row["digest"]) {
+                tagged.extend(sizes.clone());
+            }
+            all.extend(sizes);
+        }
+
+        let report = self.read(&format!("space?path={path}")).await?;
+        let quota = rows(&report, "quotas")?.iter().find(|quota| quota["repositories"] == format!("{path}/**"));
+        let used = quota.and_then(|quota| quota["used_bytes"].as_u64()).context("the use of the quota")?;
+        let unfinished = report["total"]["unfinished_bytes"].as_u64().context("a size")?;
+        let expected = tagged.values().sum::<u64>()..=all.values().sum::<u64>() + unfinished;
+        ensure!(expected.contains(&used), "the quota counts {used} bytes instead of {expected:?}: {report}");
+        Ok(())
+    }
+
     async fn documents(&mut self, world: &World<'_>) -> Result<Facts> {
         let mut facts = Facts::new();
         let list = self.read("documents").await?;

@@ -1,0 +1,100 @@
+//! Gives the copy of a repository the past of its original, so that retention treats both alike.
+
+use flotilla_storage::{Digest, StorageError};
+
+use super::{Applied, State, condemned, history, keys, tags};
+use crate::answer::Outcome;
+use crate::command::HistoryCopy;
+use crate::names::{RepositoryName, Tag};
+use crate::records::{Lineage, ManifestRecord, TagRecord};
+
+/// Copies the tags, and then the past of the manifests. Skips whatever the source or the target lacks by now, and tags
+/// that were pushed to the target later than to the source.
+pub(super) fn copy(state: &mut State<'_>, copy: &HistoryCopy) -> Applied {
+    let HistoryCopy { from, to, .. } = copy;
+    if let Some(refusal) = state.being_deleted(to)? {
+        return Ok(Err(refusal));
+    }
+    let mut originals = Vec::new();
+    for tag in &copy.tags {
+        let Some(original) = state.get::<TagRecord>(&keys::tag(from, tag))? else { continue };
+        let present: Option<TagRecord> = state.get(&keys::tag(to, tag))?;
+        if present.is_some_and(|present| !original.is_newer_than(&present))
+            || !state.exists(&keys::manifest(to, &original.digest))?
+        {
+            continue;
+        }
+        if let Some(refusal) = tags::check(state, to, tag, Some(&original.digest), None)? {
+            return Ok(Err(refusal));
+        }
+        originals.push((tag, original));
+    }
+
+    for (tag, original) in originals {
+        copy_tag(state, to, tag, original)?;
+    }
+    for digest in &copy.manifests {
+        copy_past(state, from, to, digest)?;
+    }
+    Ok(Ok(Outcome::Done))
+}
+
+fn copy_tag(state: &mut State<'_>, to: &RepositoryName, tag: &Tag, original: TagRecord) -> Result<(), StorageError> {
+    let key = keys::tag(to, tag);
+    let record = TagRecord { revision: state.index(), restored_from: Some(original.pushed_revision()), ..original };
+    match state.get::<TagRecord>(&key)? {
+        Some(present) if present.digest == record.digest => {
+            history::tag_renewed(state, to, tag, record.digest)?;
+            state.put(key, &TagRecord { revision: present.revision, ..record })
+        }
+        present => {
+            let lineage = Lineage { push: Some(record.push()), ..Lineage::default() };
+            tags::replace(state, to, tag, present.as_ref(), Some(&record), lineage)
+        }
+    }
+}
+
+/// Copies when a manifest was pushed, untagged and pulled. Where the target has a past of its own, the later use stays.
+fn copy_past(
+    state: &mut State<'_>,
+    from: &RepositoryName,
+    to: &RepositoryName,
+    digest: &Digest,
+) -> Result<(), StorageError> {
+    let Some(original) = state.get::<ManifestRecord>(&keys::manifest(from, digest))? else { return Ok(()) };
+    let key = keys::manifest(to, digest);
+    let Some(record) = state.get::<ManifestRecord>(&key)? else { return Ok(()) };
+    if original.time_ms < record.time_ms {
+        state.replace(key, &ManifestRecord { time_ms: original.time_ms, ..record })?;
+    }
+    for key_of in [keys::untagged, keys::pulled] {
+        if let Some(time_ms) = state.get::<u64>(&key_of(from, digest))?
+            && state.get::<u64>(&key_of(to, digest))?.is_none_or(|own_ms| own_ms < time_ms)
+        {
+            state.put(key_of(to, digest), &time_ms)?;
+        }
+    }
+    for key_of in [keys::last_tag, keys::orphaned, keys::pull_counts] {
+        copy_if_absent(state, &key_of(from, digest), key_of(to, digest))?;
+    }
+    copy_if_absent(state, &keys::repository_pull_counts(from), keys::repository_pull_counts(to))?;
+
+    // Deleted images are not copied, so nothing in the target would ever release their attachments.
+    if let Some(subject) = original.subject
+        && state.exists(&keys::former(from, &subject))?
+        && !state.exists(&keys::manifest(to, &subject))?
+    {
+        state.put_raw(keys::orphaned(to, digest), Vec::new());
+    }
+    condemned::review(state, to, [*digest])
+}
+
+/// Copies a row that is never a long one.
+fn copy_if_absent(state: &mut State<'_>, original: &[u8], copy: Vec<u8>) -> Result<(), StorageError> {
+    if let Some(value) = state.raw(original)?
+        && !state.exists(&copy)?
+    {
+        state.put_raw(copy, value);
+    }
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! What a quota counts, how space is explained, and how a repository is moved.
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use chaos_tests::client::{Client, Method, Way};
+use chaos_tests::cluster::{Options, binary};
+use chaos_tests::image::{Image, random_bytes};
+use chaos_tests::tools;
+use chaos_tests::wait::until_ok;
+use serde_json::{Value, json};
+
+use crate::fixture::{SOON, command, on_cluster_with, push_index, succeeds, tags_of, want};
+
+const MIB: u64 = 1 << 20;
+
+fn single() -> Options {
+    Options { nodes: 1, ..Options::default() }
+}
+
+fn image_of(mebibytes: u64) -> Image {
+    Image::random(&mut rand::rng(), &[(mebibytes * MIB) as usize])
+}
+
+async fn space(client: &Client, path: &str) -> Result<Value> {
+    Ok(client.get(&format!("/api/v1/space?path={path}")).await?.expect(&[200])?.json())
+}
+
+/// Checks a size, apart from manifests and configurations.
+fn has_mebibytes(bytes: &Value, wanted: u64) -> Result<()> {
+    ensure!(
+        bytes.as_u64().is_some_and(|bytes| bytes / MIB == wanted && bytes % MIB < 50_000),
+        "{bytes}, not {wanted} MiB"
+    );
+    Ok(())
+}
+
+async fn used(client: &Client) -> Result<Value> {
+    Ok(client.get("/api/v1/repositories").await?.expect(&[200])?.json()["quotas"][0]["used_bytes"].clone())
+}
+
+async fn refusal(client: &Client, repository: &str, image: &Image) -> Result<String> {
+    let refused = client.push(repository, "refused", image, Way::Put).await.err().context("it was accepted")?;
+    ensure!(refused.status() == Some(403), "{refused}");
+    Ok(refused.to_string())
+}
+
+/// Pushes five services with a common base of 2 MiB. Each sends it anew, and without naming its digest first.
+async fn push_services(client: &Client) -> Result<()> {
+    let base = random_bytes(&mut rand::rng(), 2 << 20);
+    for number in 0..5 {
+        let image = Image::of(Bytes::from(format!("{{\"service\":{number}}}")), vec![base.clone()]);
+        client.push(&format!("team/service{number}"), "v1", &image, Way::Patch).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_shared_layer_counts_once_and_a_full_quota_says_when_there_will_be_room() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        client.apply("kind: retention\nquotas: [{path: team, limit: 3.5MiB}]").await?;
+        push_services(&client).await?;
+        has_mebibytes(&used(&client).await?, 2)?;
+        ensure!(refusal(&client, "team/ci", &image_of(2)).await?.contains("flotilla repository space team"));
+
+        // The allowance takes three of these, and the fourth only a little.
+        let mut last = image_of(1);
+        for number in 0..4 {
+            last = image_of(1);
+            client.push("team/ci", "build", &last, Way::Put).await?;
+            if number < 3 {
+                client.delete(&format!("/v2/team/ci/manifests/{}", last.digest)).await?.expect(&[202])?;
+            }
+        }
+        let said = succeeds(cluster, &["tag", "delete", &format!("team/ci@{}", last.digest), "--dry-run"]).await?;
+        ensure!(said.contains("at once, and") && said.contains("allowance for deleted images is full"), "{said}");
+        let refused = refusal(&client, "team/ci", &image_of(2)).await?;
+        ensure!(refused.contains("There will be room at 20") && refused.contains("if you delete 1.5 MiB"), "{refused}");
+
+        client.delete("/v2/team/ci/manifests/build").await?.expect(&[202])?;
+        let report = space(&client, "team/**").await?;
+        for (part, wanted) in
+            [("tagged_bytes", 2), ("untagged_bytes", 1), ("deleted_bytes", 3), ("unfinished_bytes", 0)]
+        {
+            has_mebibytes(&report["total"][part], wanted).with_context(|| format!("{part}: {report}"))?;
+        }
+        has_mebibytes(&report["quotas"][0]["deleted_bytes"], 3)?;
+        ensure!(
+            report["deleted_until"].is_string() && report["repositories"][5]["repository"] == "team/ci",
+            "{report}"
+        );
+
+        client.apply("kind: retention\nquotas: [{path: team, limit: 3.1MiB}]").await?;
+        let metrics = client.get("/metrics").await?.text();
+        ensure!(metrics.contains("\nflotilla_quotas_nearly_full 1\n") && !metrics.contains("team"), "{metrics}");
+        Ok(())
+    })
+}
+
+#[test]
+fn retention_makes_room_at_once_and_a_promotion_that_does_not_fit_leaves_nothing() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        let quota = "kind: retention\nquotas: [{path: ci, limit: 5MiB}]\n";
+        client.apply(quota).await?;
+        for number in 0..4 {
+            client.push("ci/app", &format!("build-{number}"), &image_of(1), Way::Put).await?;
+        }
+        client.push("other/big", "v1", &image_of(2), Way::Put).await?;
+        for options in [&["--dry-run"][..], &[], &["--all"]] {
+            let source = if options == ["--all"] { "other/big" } else { "other/big:v1" };
+            let (done, said) = command(cluster, &[&["promote", source, "ci/big"], options].concat()).await?;
+            ensure!(!done && said.contains("of the quota for ci and below"), "{said}");
+        }
+        client.get("/v2/ci/big/tags/list").await?.expect(&[404])?;
+
+        client.apply(&format!("{quota}rules: [{{repositories: 'ci/**', keep_newest: 1}}]")).await?;
+        let said = succeeds(cluster, &["retention", "plan"]).await?;
+        ensure!(said.contains("The quota for ci and below gets 3.0 MiB at once"), "{said}");
+        succeeds(cluster, &["retention", "run", "--yes"]).await?;
+        succeeds(cluster, &["promote", "other/big:v1", "ci/big"]).await?;
+        has_mebibytes(&used(&client).await?, 3)
+    })
+}
+
+#[test]
+fn a_copied_path_keeps_what_retention_goes_by() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        let small = || Image::random(&mut rand::rng(), &[100]);
+        for number in 7..=12 {
+            client.push("old/app", &format!("build-{number}"), &small(), Way::Put).await?;
+        }
+        let untagged = small();
+        client.push("old/app", &untagged.digest, &untagged, Way::Put).await?;
+        let (_, platforms) = push_index(&client, "old/deep/multi", "v1", &["amd64", "arm64"]).await?;
+        client.manifest("old/app", "build-7").await?.expect(&[200])?;
+        let own = small();
+        client.push("new/deep/multi", "v1", &own, Way::Put).await?;
+
+        let (done, said) = command(cluster, &["promote", "old/**", "new/**"]).await?;
+        ensure!(!done && said.contains("add --all"), "{said}");
+        let (done, said) = command(cluster, &["promote", "--all", "old/**", "old/sub/**"]).await?;
+        ensure!(!done && said.contains("lies within"), "{said}");
+        for _ in 0..2 {
+            let said = succeeds(cluster, &["promote", "--all", "old/**", "new/**"]).await?;
+            ensure!(said.contains("Copied old/app to new/app: 6 tags, 7 manifests"), "{said}");
+            ensure!(said.contains("They are newer there, and stay: v1") && !said.contains("run this again"), "{said}");
+        }
+        let pushes = async |repository: &str| succeeds(cluster, &["tag", "list", repository, "--long"]).await;
+        ensure!(pushes("old/app").await? == pushes("new/app").await?, "{}", pushes("new/app").await?);
+        for (repository, digest) in [("new/app", &untagged.digest), ("new/deep/multi", &platforms[1])] {
+            client.manifest(repository, digest).await?.expect(&[200])?;
+        }
+        ensure!(client.manifest("new/deep/multi", "v1").await?.body == own.manifest);
+
+        client.apply("kind: retention\nrules: [{repositories: '*/app', keep_newest: 3}]").await?;
+        want(&client, Method::POST, "/api/v1/retention/run", &[], json!({}).to_string(), &[200]).await?;
+        for repository in ["old/app", "new/app"] {
+            ensure!(tags_of(&client, repository).await? == ["build-10", "build-11", "build-12"]);
+        }
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_cluster_of_the_previous_release_gets_the_lower_figures_after_its_upgrade() -> Result<()> {
+    let new = binary()?;
+    on_cluster_with(Options { binary: Some(tools::previous_release()?), ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        client.apply("kind: retention\nquotas: [{path: team, limit: 11MiB}]").await?;
+        push_services(&client).await?;
+        for node in cluster.nodes() {
+            node.stop().await?;
+            node.set_program(&new);
+            node.restart()?;
+            cluster.wait_ready(SOON).await?;
+            has_mebibytes(&used(&cluster.client_of(node)).await?, 10)?;
+            refusal(&cluster.client_of(node), "team/more", &image_of(2)).await?;
+        }
+        until_ok(SOON, "the upgrade completes", async || succeeds(cluster, &["cluster", "upgrade", "--yes"]).await)
+            .await?;
+        client.push("team/more", "v1", &image_of(2), Way::Put).await?;
+        until_ok(SOON, "each layer counts once", async || has_mebibytes(&used(&client).await?, 4)).await
+    })
+}
