@@ -18,7 +18,7 @@ const WITHOUT_DRY_RUN: [(&str, &str); 5] = [
     (
         "It changes nothing",
         "whoami, registry list, check-config, secret new, ca, status, cluster status, node list, scrub status, get, history, \
-         repository list, tag list, tag history, search, inspect, watch, hook list, retention plan, gc plan, gc explain, user list, \
+         repository list, repository space, tag list, tag history, search, inspect, watch, hook list, retention plan, gc plan, gc explain, user list, \
          robot list, access can, audit, export list, export verify, follow status, follow check, follow wait, \
          policy list, policy explain, policy webhooks, reporter list, scanner status, scanner wait, credential-provider",
     ),

@@ -99,6 +99,6 @@ mod tests {
     #[test]
     fn prefixes_are_the_released_bytes() {
         let bytes: Vec<u8> = Keyspace::ALL.iter().map(|space| space.prefix()).collect();
-        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvieRwC");
+        assert_eq!(bytes, b"mrtflbFqphcsugxdkoaTnPzvieRwCQNU");
     }
 }

@@ -160,7 +160,7 @@ fn history(choices: Vec<(u8, usize, usize, usize)>) -> Vec<Command> {
             16 => format!("collect-untagged {place} index{name},m{name}"),
             17 => "collect 10".to_owned(),
             18 => "level 11".to_owned(),
-            19 => with_rule("a{,/**}", "a{,/**}", 1000),
+            19 => with_rule("**", "a{,/**}", 1000),
             20 => quota(["a{,/**}", "a/**"][other % 2], 1000),
             _ => {
                 commands.push(Command::CountQuotas);
@@ -180,7 +180,7 @@ proptest::proptest! {
     ) {
         let mut commands = history(choices);
         commands.push(command("level 11"));
-        commands.push(command(&if has_rule { with_rule("a{,/**}", "a{,/**}", 1000) } else { quota("a{,/**}", 1000) }));
+        commands.push(command(&if has_rule { with_rule("**", "a{,/**}", 1000) } else { quota("a{,/**}", 1000) }));
         let proposal = |(index, command): (u64, Command)| Proposal {
             request_id: Uuid::from_u128(index.into()),
             base_index: 0,
