@@ -53,8 +53,26 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         (nodes(&status.nodes, &reports))
         small { "Blobs of up to 12 KiB are not counted as files: every node stores them with the metadata." }
         (charts(&status.nodes, &reports, now_ms))
+        (other_nodes(&status))
     };
     Ok(Topic::Cluster.show(&client, Freshness::Current, &content))
+}
+
+/// What the script says about the nodes when this one no longer answers.
+fn other_nodes(status: &ClusterStatus) -> Markup {
+    let own = status.nodes.iter().find(|node| node.id == status.responded);
+    let others = Vec::from_iter(status.nodes.iter().filter(|node| node.id != status.responded && !node.has_left()));
+    html! { template #other-nodes data-node=[own.map(|node| &node.name)] {
+        @if !others.is_empty() {
+            p {
+                "Ask another node:"
+                @for (number, node) in others.iter().enumerate() {
+                    @if number > 0 { "," }
+                    " " a href={ (node.url) "/ui/cluster" } { (node.name) }
+                }
+            }
+        }
+    } }
 }
 
 fn figures(status: &ClusterStatus, reports: &ReportsById, stored_bytes: u64) -> Markup {

@@ -5,6 +5,7 @@ mod actions;
 mod charts;
 mod company;
 mod defects;
+mod outage;
 mod reading;
 mod releases;
 mod speed;
@@ -54,6 +55,8 @@ enum PagesPart {
     Tour,
     /// Finds and compares images, and sees a push to another node.
     Reading,
+    /// Freezes the node of an open page.
+    Outage,
     /// Tries each action with each kind of account, and one by keyboard.
     Actions,
 }
@@ -91,6 +94,10 @@ async fn run(cluster: &Cluster, partner: &Cluster, options: &PagesOptions) -> Re
     }
     if is_wanted(PagesPart::Actions) {
         say("tried each action with each account", actions::try_all(&driver, &users, &finder)).await?;
+    }
+    // Last, because the cluster needs a while to recover.
+    if is_wanted(PagesPart::Outage) {
+        say("saw a page notice that its node hangs", outage::freeze_node(&driver, &users, cluster)).await?;
     }
     finder.verdict()
 }

@@ -54,11 +54,15 @@ async fn find_and_compare(window: &BrowserWindow<'_>) -> Result<()> {
 async fn see_a_push(window: &BrowserWindow<'_>) -> Result<()> {
     window.go("/ui/repositories/shop/cart").await?;
     window.browser.execute("window.isSamePage = true", Vec::new()).await?;
+    window.fill("Filter by tag", "half typed").await?;
+    window.browser.execute("document.activeElement.blur()", Vec::new()).await?;
     let other_node = window.users.client(AccountKind::Administrator).only(2);
     let image = Image::random(&mut rand::rng(), &[2_000]);
     other_node.push("shop/cart", "2.0.0-rc1", &image, Way::Put).await?;
     with_retries(SOON, "the page shows a push to another node", async || window.shows(&["2.0.0-rc1"]).await).await?;
     let is_same_page: bool = window.run("return window.isSamePage === true", Vec::new()).await?;
     ensure!(is_same_page, "the page was loaded again");
+    let typed: String = window.run("return document.querySelector('main [name=search]').value", Vec::new()).await?;
+    ensure!(typed == "half typed", "the update has left {typed:?} of what was typed");
     Ok(())
 }
