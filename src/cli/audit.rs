@@ -4,33 +4,35 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::ValueEnum as _;
-use flotilla_raft::{Actor, RepositoryName};
 
-use super::access::full_name;
 use super::image_names::{self, Digestible};
 use super::options::Query;
 use crate::access::audit::{AuditAction, CSV_HEADER};
-use crate::api::audit::{AuditQuery, AuditRecords, ToldGaps};
+use crate::api::audit::{AuditQuery, AuditRecords, ToldGaps, end_of_period};
 use crate::client::api;
 use crate::process::progress::{Amount, ProgressBar};
 use crate::terminal::input;
 use crate::terminal::output::{self, complain};
-use crate::values::escape;
 
 /// Search the audit logs of all nodes, and print who did what.
 ///
 /// It prints the newest 1,000 matching records, and the --until for the next page. Owners get what concerns their teams.
 /// The exit status is 3 if records of the period are missing, for example because a node is down.
 ///
-/// Example: `flotilla audit --changes --repository 'payments/**' --since 7d`
+/// Example: `flotilla audit --changes --repository payments --since 7d`
 #[derive(Debug, clap::Args)]
 pub(super) struct Audit {
-    /// Only requests of this account, and failed logins under its name: a user, user:ISSUER/NAME, robot:NAME, serviceaccount:NAMESPACE/NAME, operator or
-    /// anonymous
+    /// Only requests of this account, and failed logins under its name. A name alone stands for any user, robot or other account
+    /// that has it; user:NAME and robot:NAME for only one
     #[arg(long = "by", value_name = "ACCOUNT")]
     who: Option<String>,
 
-    /// Only requests for repositories that match this glob
+    /// Only changes that gave this account or group a right, or took one away
+    #[arg(long, value_name = "ACCOUNT", conflicts_with = "action")]
+    rights_of: Option<String>,
+
+    /// Only requests for the repositories in this path or that match this glob, and changes of the rights to them. With :TAG at
+    /// its end, only requests for that tag
     #[arg(long, value_name = "GLOB")]
     repository: Option<String>,
 
@@ -39,7 +41,7 @@ pub(super) struct Audit {
     #[arg(long, value_parser = image_names::digest)]
     digest: Vec<Digestible>,
 
-    /// Only requests that read something, that change something, or that were refused
+    /// Only requests that read something, that change something, that were refused, or that changed rights
     #[arg(long)]
     action: Option<AuditAction>,
 
@@ -51,8 +53,8 @@ pub(super) struct Audit {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = input::time)]
     since: String,
 
-    /// Leave out requests after this date or time, or within the last duration, such as 10m
-    #[arg(long, value_name = "TIME", value_parser = input::time)]
+    /// Leave out requests after this day or time, or within the last duration, such as 10m
+    #[arg(long, value_name = "TIME", value_parser = end_of_period)]
     until: Option<String>,
 
     /// Print all matching records as CSV, the newest first
@@ -75,11 +77,14 @@ impl Audit {
     }
 
     async fn asked(&self) -> anyhow::Result<AuditQuery> {
+        // With this action, a node that does not know `rights_of` refuses the search instead of ignoring it.
+        let action = if self.rights_of.is_some() { Some(AuditAction::Rights) } else { self.action };
         let mut asked = AuditQuery {
             since: Some(self.since.clone()),
             until: self.until.clone(),
-            who: self.who.as_deref().map(full_name),
-            action: self.action.and_then(|action| Some(action.to_possible_value()?.get_name().to_owned())),
+            who: self.who.clone(),
+            rights_of: self.rights_of.clone(),
+            action: action.and_then(|action| Some(action.to_possible_value()?.get_name().to_owned())),
             only_changes: self.changes,
             ..AuditQuery::default()
         };
@@ -100,6 +105,9 @@ impl Audit {
     async fn print_page(&self, asked: &AuditQuery) -> anyhow::Result<ExitCode> {
         let found = self.search(asked).await?;
         self.query.show(&found, table)?;
+        if !self.query.json && found.records.iter().any(|record| !record.details().is_empty()) {
+            complain("note: a sentence lists up to five names or rights; --csv and --json have all");
+        }
         if let Some(until) = &found.next_until {
             complain(format_args!("warning: older records are left out; --until {until} shows the next page"));
         } else if found.records.is_empty() {
@@ -134,12 +142,6 @@ impl Audit {
         if self.query.node.has_login() {
             let since = output::time(&self.since);
             complain(format_args!("no records match since {since}; --since goes further back, as in --since 30d"));
-            if let Some(hint) = self.who.as_deref().and_then(hint_at_robot) {
-                complain(hint);
-            }
-            if let Some(hint) = self.repository.as_deref().and_then(hint_at_path) {
-                complain(hint);
-            }
         } else {
             complain("no records match; with auth = off, nodes only keep records if audit.without_auth is set");
         }
@@ -159,25 +161,10 @@ fn tell_completeness(found: &AuditRecords, gaps: &[String]) -> ExitCode {
     input::success_if_complete(gaps.is_empty())
 }
 
-/// The hint for a name without a kind. It never asks a node, so it cannot tell an owner which accounts exist.
-fn hint_at_robot(who: &str) -> Option<String> {
-    if full_name(who) == who {
-        return None;
-    }
-    Some(format!(
-        "a name alone is that of a user; for a robot, write --by {}",
-        escape::argument(&Actor::Robot(who).to_string())
-    ))
-}
-
-/// The hint for a glob that only matches one repository.
-fn hint_at_path(pattern: &str) -> Option<String> {
-    let name = pattern.trim_end_matches('/').parse::<RepositoryName>().ok()?;
-    Some(format!("{name} is one repository; for all below it, write --repository '{name}/**'"))
-}
-
 fn table(found: &AuditRecords) -> String {
-    let mut table = output::table(["time", "node", "address", "status", "what happened", "allowed by"]);
+    let mut table = output::table(["time", "node", "address", "status", "what happened", "allowed by"])
+        .internal(&["node", "status", "allowed by"])
+        .optional(&["address"]);
     for record in &found.records {
         let status = if record.is_request() { record.status.to_string() } else { "-".to_owned() };
         let sentence = record.sentence.as_deref().unwrap_or_default();
@@ -185,18 +172,4 @@ fn table(found: &AuditRecords) -> String {
         table.add_row([&*record.time, &record.node, &record.address, &status, sentence, &permission]);
     }
     table.trim_fmt()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_empty_search_says_what_may_have_been_meant() {
-        assert!(hint_at_robot("payments.ci").unwrap().contains("robot:payments.ci"));
-        assert_eq!(hint_at_robot("user:ann"), None);
-        assert_eq!(hint_at_robot("operator"), None);
-        assert!(hint_at_path("payments").unwrap().ends_with("--repository 'payments/**'"));
-        assert_eq!(hint_at_path("payments/**"), None);
-    }
 }

@@ -46,6 +46,26 @@ impl RightChange {
         ["push", "manage", "admin", MEMBER, OWNER, TEAM_PATH].contains(&self.right.as_str())
     }
 
+    /// A key that sorts the most powerful rights first.
+    pub(crate) fn rank(&self) -> u8 {
+        match self.right.as_str() {
+            _ if self.concerns_administrators() => 0,
+            "manage" | OWNER | TEAM_PATH => 1,
+            _ if self.may_allow_changes() => 2,
+            _ => 3,
+        }
+    }
+
+    /// The pattern for the repositories that it is about; `None` if it names none. A team counts as the path with its name.
+    pub(crate) fn repositories(&self) -> Option<String> {
+        match self.right.as_str() {
+            MEMBER | TEAM_ROBOT => None,
+            OWNER | TEAM_PATH => Some(format!("{}/**", self.target)),
+            _ if self.target.is_empty() => None,
+            _ => Some(self.target.clone()),
+        }
+    }
+
     /// Whether it is a permission for repositories in these paths.
     pub(crate) fn is_within(&self, paths: &Paths) -> bool {
         ![MEMBER, TEAM_ROBOT].contains(&self.right.as_str()) && paths.covers(&self.target)

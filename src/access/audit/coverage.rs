@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_raft::Actor;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -175,8 +174,7 @@ fn concerns(gap: &Gap, wanted: &AuditFilter) -> bool {
         return !wanted.only_changes;
     }
     let Some(account) = &gap.account else { return true };
-    let is_account = |who: &String| who == account || Actor::parse_client(who).to_string() == *account;
-    wanted.who.as_ref().is_none_or(is_account) && wanted.action != Some(AuditAction::Read)
+    wanted.who.as_ref().is_none_or(|who| who.includes(account)) && wanted.action != Some(AuditAction::Read)
 }
 
 fn described(gap: Gap) -> AuditGap {

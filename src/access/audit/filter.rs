@@ -2,12 +2,11 @@
 
 use std::collections::HashSet;
 
-use flotilla_raft::Actor;
-use flotilla_raft::rules::GlobMatcher;
-
-use super::operation::{AuditVerb, abbreviated, repository_in};
+use super::names::{WantedAccount, WantedImages};
+use super::operation::{AuditVerb, abbreviated};
 use super::record::{AuditRecord, is_read};
 use super::scope::AuditScope;
+use crate::documents::rights::RightChange;
 
 /// The records that a search is for. `None` includes all.
 #[derive(Debug, Clone, Default)]
@@ -15,8 +14,11 @@ pub(crate) struct AuditFilter {
     /// In RFC 3339 format, like the times of the records.
     pub(crate) since: String,
     pub(crate) until: Option<String>,
-    pub(crate) who: Option<String>,
-    pub(crate) repository: Option<GlobMatcher>,
+    /// Who has sent the request, or has tried to log in.
+    pub(crate) who: Option<WantedAccount>,
+    /// Who has gained or lost a right.
+    pub(crate) rights_of: Option<WantedAccount>,
+    pub(crate) repository: Option<WantedImages>,
     pub(crate) action: Option<AuditAction>,
     /// A record must have one of these digests. An empty list includes all records.
     pub(crate) digests: Vec<String>,
@@ -36,6 +38,8 @@ pub(crate) enum AuditAction {
     /// The client had no permission, or could not log in. Requests without a login are left out, because clients send one to
     /// learn how to log in.
     Refused,
+    /// Somebody has gained or lost a right.
+    Rights,
 }
 
 impl AuditFilter {
@@ -72,30 +76,16 @@ impl AuditFilter {
         time >= self.since.as_str() && self.until.as_deref().is_none_or(|until| time < until)
     }
 
-    pub(super) fn matches(&self, record: &AuditRecord<'_>) -> bool {
-        let is_repository = |glob: &GlobMatcher| {
-            let mut images = Vec::from_iter(record.also.iter().map(String::as_str));
-            for operation in
-                record.operations.iter().chain(&record.effects).filter(|operation| operation.verb.concerns_repository())
-            {
-                images.push(&operation.name);
-                images.extend(operation.source.as_deref());
-            }
-            record.repository.as_deref().is_some_and(|name| glob.is_match(name))
-                || images.into_iter().filter_map(repository_in).any(|name| glob.is_match(name.as_str()))
+    /// Whether a record matches. It must be confined to the scope already.
+    pub(crate) fn matches(&self, record: &AuditRecord<'_>) -> bool {
+        let is_who = |who: &WantedAccount| {
+            who.includes(&record.who) || record.login.as_deref().is_some_and(|login| who.includes_login(login))
         };
-        // Also somebody who tried to log in under this name.
-        let is_who = |who: &String| {
-            let user = Actor::parse(who).user().unwrap_or(who);
-            // The command line also writes `user:` before a name such as `retention`.
-            *who == record.who
-                || (user == record.who && !matches!(Actor::parse(user), Actor::Operator | Actor::Anonymous))
-                || Actor::parse(&record.who) == Actor::User(user)
-                || record.login.as_deref() == Some(user)
-        };
+        let has_wanted_right = || record.rights().any(|right| self.wants_right(right));
         self.includes_time(&record.time)
             && self.who.as_ref().is_none_or(is_who)
-            && self.repository.as_ref().is_none_or(is_repository)
+            && self.repository.as_ref().is_none_or(|images| images.are_in(record))
+            && (self.rights_of.is_none() || has_wanted_right())
             && (self.digests.is_empty() || self.digests.iter().any(|digest| record.is_about(digest)))
             && self.action.is_none_or(|action| match action {
                 AuditAction::Read => record.is_read(),
@@ -103,8 +93,15 @@ impl AuditFilter {
                 AuditAction::Refused => {
                     record.status == 403 || (matches!(record.status, 401 | 429) && record.is_login())
                 }
+                AuditAction::Rights => has_wanted_right(),
             })
             && (!self.only_changes || record.is_change())
+    }
+
+    /// Whether a change of a right is for the wanted account and the wanted repositories.
+    pub(crate) fn wants_right(&self, right: &RightChange) -> bool {
+        self.rights_of.as_ref().is_none_or(|account| account.includes(&right.who))
+            && self.repository.as_ref().is_none_or(|images| images.may_be_covered_by(right))
     }
 }
 
@@ -123,8 +120,10 @@ fn may_mention(line: &str, digests: &HashSet<&str>) -> bool {
 }
 
 /// Whether a line may be that of an account. That is much faster than parsing it.
-fn may_name(line: &str, who: &str) -> bool {
-    let name = Actor::parse(who).user().unwrap_or(who);
-    // JSON writes these in another way.
-    line.contains(name) || name.contains(|letter: char| letter.is_control() || matches!(letter, '"' | '\\'))
+fn may_name(line: &str, who: &WantedAccount) -> bool {
+    // In a text from a client, the quotes would be escaped. The record's own `who` comes before those of its rights.
+    let value = |key: &str| Some(line.split_once(key)?.1.split_once('"')?.0);
+    let has_escapes = |name: &str| name.contains('\\');
+    value(r#""who":""#).is_none_or(|name| has_escapes(name) || who.includes(name))
+        || value(r#""login":""#).is_some_and(|name| has_escapes(name) || who.includes_login(name))
 }

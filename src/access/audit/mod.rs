@@ -15,6 +15,7 @@ mod effects;
 mod filter;
 mod gaps;
 mod lines;
+mod names;
 mod operation;
 mod paging;
 mod pending;
@@ -44,6 +45,7 @@ pub(crate) use csv::{CSV_HEADER, csv_remark};
 pub(crate) use effects::AccountEffects;
 pub(crate) use filter::{AuditAction, AuditFilter};
 use gaps::Gaps;
+pub(crate) use names::{WantedAccount, WantedImages};
 pub(crate) use operation::{AuditOperation, AuditVerb, abbreviated};
 pub(crate) use paging::{AuditPage, NewestRecords};
 use pending::PendingRecord;
@@ -52,6 +54,7 @@ use pruning::LogShare;
 pub(crate) use record::AuditRecord;
 pub(crate) use scope::AuditScope;
 pub(crate) use search::{FOUND_MAX, SearchError};
+pub(crate) use sentence::with_rule_numbers;
 use writer::{Log, WRITE_EVERY, start_printing};
 
 /// How long a request waits at most when its client is slowed down.

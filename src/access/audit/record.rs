@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::operation::{AuditOperation, abbreviated};
+use crate::documents::rights::RightChange;
 use crate::values::timestamp;
 
 /// A request to the client port. Without a `method`, it is a change that the nodes have made by themselves, or a further
@@ -144,6 +145,11 @@ impl AuditRecord<'_> {
             digests.extend(self.effects.iter().filter_map(|effect| effect.digests().next()));
         }
         if digests.len() == 1 { digests.pop_first() } else { None }
+    }
+
+    /// The rights that it has given or taken away.
+    pub(super) fn rights(&self) -> impl Iterator<Item = &RightChange> {
+        self.effects.iter().filter_map(|effect| effect.right.as_deref())
     }
 
     /// Its time in milliseconds since the Unix epoch.

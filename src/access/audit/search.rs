@@ -196,17 +196,15 @@ fn latest_time(modified: SystemTime) -> String {
 mod tests {
     use std::borrow::Cow;
 
-    use flotilla_raft::rules::glob;
-
     use super::super::operation::AuditOperation;
     use super::super::tests::{config, record, request, scope};
     use super::*;
-    use crate::access::audit::{AuditRecord, AuditVerb};
+    use crate::access::audit::{AuditRecord, AuditVerb, WantedAccount, WantedImages};
 
     fn found(log: &AuditLog, since: u64, who: Option<&str>, repository: Option<&str>) -> Vec<String> {
         let since = record(since).time.into_owned();
-        let repository = repository.map(|pattern| glob(pattern).expect("a glob"));
-        let wanted = AuditFilter { since, who: who.map(str::to_owned), repository, ..AuditFilter::default() };
+        let repository = repository.map(|pattern| WantedImages::parse(pattern).expect("a glob"));
+        let wanted = AuditFilter { since, who: who.map(WantedAccount::new), repository, ..AuditFilter::default() };
         let found = log.search(&wanted, FOUND_MAX).expect("read").records.into_iter();
         found.filter_map(|record| record.repository.map(Cow::into_owned)).collect()
     }
@@ -224,7 +222,7 @@ mod tests {
         assert_eq!(found(&log, 7, None, None), ["team/app-7", "team/app-8", "team/app-9"]);
         assert_eq!(found(&log, 5, Some("user:alice"), None), ["team/app-6", "team/app-8"]);
         assert_eq!(found(&log, 0, None, Some("team/*-3")), ["team/app-3"]);
-        let repository = Some(glob("payments/**").expect("a glob"));
+        let repository = Some(WantedImages::parse("payments/**").expect("a glob"));
         let wanted = AuditFilter { repository, ..AuditFilter::default() };
         let transaction = log.search(&wanted, FOUND_MAX).expect("read").records;
         assert!(transaction.len() == 1 && transaction[0].who == "robot:ci" && transaction[0].node == "n1");
@@ -267,8 +265,8 @@ mod tests {
         for (wanted, for_owner) in [
             (AuditFilter { digests: vec![theirs], ..owner.clone() }, 1),
             (AuditFilter { digests: vec![hidden], ..owner.clone() }, 0),
-            (AuditFilter { repository: Some(glob("other/**").expect("a glob")), ..owner.clone() }, 0),
-            (AuditFilter { who: Some("bob".to_owned()), ..owner.clone() }, 0),
+            (AuditFilter { repository: Some(WantedImages::parse("other/**").expect("a glob")), ..owner.clone() }, 0),
+            (AuditFilter { who: Some(WantedAccount::new("bob")), ..owner.clone() }, 0),
         ] {
             assert_eq!(log.search(&wanted, 1).expect("read").records.len(), for_owner, "{wanted:?}");
             let auditor = AuditFilter { scope: None, ..wanted };

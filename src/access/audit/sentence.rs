@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use flotilla_raft::actor::ANONYMOUS;
 
+use super::filter::AuditFilter;
 use super::operation::{AuditOperation, AuditVerb};
 use super::record::AuditRecord;
 use crate::values::escape;
@@ -18,6 +19,11 @@ impl AuditRecord<'_> {
     /// Who did what, or tried to, as in `robot:ci promoted dev/app:v1 to prod/app:v1.` It is one line without control
     /// characters.
     pub(crate) fn to_sentence(&self) -> String {
+        self.to_sentence_for(&AuditFilter::default())
+    }
+
+    /// As [`Self::to_sentence`], beginning its list of rights with those that a search was for.
+    pub(crate) fn to_sentence_for(&self, wanted: &AuditFilter) -> String {
         if self.is_gap() {
             let records = if self.lost == 1 { "record" } else { "records" };
             return format!("The node {} could not write {} {records}.", quoted(&self.node), self.lost);
@@ -51,6 +57,8 @@ impl AuditRecord<'_> {
             sentence.push_str(&format!(": {}", escape::line(reason.trim_end_matches('.'))));
         }
         sentence.push_str(&self.effects_text(&operations));
+        sentence.push_str(&self.replacements_text());
+        sentence.push_str(&self.rights_text(wanted));
         if self.dry_run && self.status >= 400 {
             sentence.push_str(" (a dry run)");
         }
@@ -60,7 +68,7 @@ impl AuditRecord<'_> {
         sentence + "."
     }
 
-    /// The end of the sentence: the effects that the `operations` do not imply.
+    /// The effects that the `operations` do not imply, apart from rights.
     fn effects_text(&self, operations: &[AuditOperation]) -> String {
         let has_worked = self.is_request() && self.status < 400;
         let named = BTreeSet::from_iter(operations.iter().map(|operation| operation.name.as_str()));
@@ -68,30 +76,70 @@ impl AuditRecord<'_> {
             |effect: &AuditOperation| effect.verb == AuditVerb::AddManifest || named.contains(effect.name.as_str());
         let unsaid = self.effects.iter().filter(|effect| effect.right.is_none() && !(has_worked && is_implied(effect)));
         let did = clauses(&Vec::from_iter(unsaid.cloned()), |wording| wording.past);
-        let mut text = match (self.is_request(), did.is_empty()) {
+        match (self.is_request(), did.is_empty()) {
             (true, true) => String::new(),
             (true, false) if has_worked => format!(", which {did}"),
             (true, false) => format!(", but in fact {did}"),
             (false, true) => " also changed rights".to_owned(),
             (false, false) if self.part > 0 => format!(" also {did}"),
             (false, false) => format!(" {did}"),
-        };
-        let mut rights = Vec::from_iter(self.effects.iter().filter_map(|effect| effect.right.as_deref()));
-        rights.sort_by_key(|right| !right.concerns_administrators());
+        }
+    }
+
+    /// Which images have lost a tag to another one.
+    fn replacements_text(&self) -> String {
+        let tags_set = self.effects.iter().filter(|effect| effect.verb == AuditVerb::SetTag).count();
+        let replaced = self.effects.iter().filter_map(|effect| {
+            let previous = short(effect.replaced()?);
+            Some(if tags_set == 1 { previous } else { format!("{previous} in {}", quoted(&effect.name)) })
+        });
+        let mut listed = Vec::from_iter(replaced);
+        if listed.len() > LISTED_MAX {
+            let left_out = listed.split_off(LISTED_MAX);
+            listed.push(format!("{} more", left_out.len()));
+        }
+        if listed.is_empty() { String::new() } else { format!(", replacing {}", joined(&listed, " and ")) }
+    }
+
+    /// The most important changes of rights.
+    fn rights_text(&self, wanted: &AuditFilter) -> String {
+        let mut rights = Vec::from_iter(self.rights());
+        rights.sort_by_cached_key(|right| (!wanted.wants_right(right), right.rank()));
         let mut listed = Vec::from_iter(rights.iter().take(LISTED_MAX).map(ToString::to_string));
-        if rights.len() > LISTED_MAX {
-            listed.push(format!("{} more rights change", rights.len() - LISTED_MAX));
+        match rights.len().saturating_sub(LISTED_MAX) {
+            0 => {}
+            1 => listed.push("1 more right changes".to_owned()),
+            left_out => listed.push(format!("{left_out} more rights change")),
         }
-        if !listed.is_empty() {
-            text.push_str(&format!(": {}", escape::line(&joined(&listed, ", and "))));
+        if listed.is_empty() { String::new() } else { format!(": {}", escape::line(&joined(&listed, ", and "))) }
+    }
+
+    /// Each of its effects, or else of its operations, on a line of its own. Empty unless there are so many that the sentence may
+    /// only count some.
+    pub(crate) fn details(&self) -> Vec<String> {
+        let operations = self.operations();
+        let effects = Vec::from_iter(self.effects.iter().filter(|effect| effect.verb != AuditVerb::AddManifest));
+        let rights = effects.iter().filter(|effect| effect.right.is_some()).count();
+        if rights.max(effects.len() - rights).max(operations.len()) <= LISTED_MAX {
+            return Vec::new();
         }
-        text
+        if effects.is_empty() {
+            let has_worked = self.status < 400 && !self.is_dry_run();
+            let asked = |operation| format!("asked to {}", clause(&[operation], |wording| wording.infinitive));
+            return operations.iter().map(|it| if has_worked { it.to_clause() } else { asked(it) }).collect();
+        }
+        let line = |effect: &AuditOperation| match (&effect.right, effect.replaced()) {
+            (Some(right), _) => escape::line(&right.to_string()).into_owned(),
+            (None, Some(previous)) => format!("{}, replacing {}", effect.to_clause(), short(previous)),
+            (None, None) => effect.to_clause(),
+        };
+        effects.into_iter().map(line).collect()
     }
 
     /// Why the request was allowed, in words; `None` if it was refused or needs no permission.
     pub(crate) fn permission(&self) -> Option<String> {
         if let Some(rule) = &self.rule {
-            return Some(escape::line(rule).into_owned());
+            return Some(with_rule_numbers(&escape::line(rule)));
         }
         let reason = escape::line(self.allowed_by.as_deref()?);
         let words = match &*reason {
@@ -99,7 +147,7 @@ impl AuditRecord<'_> {
             "operator" => "the cluster secret",
             "kubernetes" => "a role in Kubernetes",
             "owner" => "owning a team",
-            rule if rule.starts_with("rules[") => return Some(format!("an access rule ({rule})")),
+            rule if rule.starts_with("rules[") => return Some(format!("access {}", with_rule_numbers(rule))),
             other => other,
         };
         Some(words.to_owned())
@@ -111,6 +159,23 @@ impl AuditOperation {
     pub(crate) fn to_clause(&self) -> String {
         clause(&[self], |wording| wording.past)
     }
+
+    /// The manifest that a tag had before it was moved to another one.
+    fn replaced(&self) -> Option<&str> {
+        let previous = self.previous.as_deref()?;
+        if self.digest.as_deref()? == previous { None } else { Some(previous) }
+    }
+}
+
+/// A text that names an access rule as people count: `rules[0]` becomes `rule 1`.
+pub(crate) fn with_rule_numbers(text: &str) -> String {
+    if let Some((before, rest)) = text.split_once("rules[")
+        && let Some((index, after)) = rest.split_once(']')
+        && let Ok(index) = index.parse::<u32>()
+    {
+        return format!("{before}rule {}{after}", u64::from(index) + 1);
+    }
+    text.to_owned()
 }
 
 fn failure(status: u16) -> &'static str {

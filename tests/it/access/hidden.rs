@@ -218,7 +218,7 @@ fn parameters_of_page(source: &Path, path: &str) -> Result<BTreeSet<String>> {
         "attachments" => vec!["pages/image/attachments.rs"],
         "static" => vec!["pages/assets/mod.rs"],
         "ca.crt" => vec!["pages/account.rs"],
-        "audit" => vec!["pages/audit.rs", "api/audit.rs"],
+        "audit" => vec!["pages/audit.rs", "api/audit"],
         _ => match own.iter().find(|part| source.join(part).exists()) {
             Some(part) => vec![part.as_str()],
             None => vec!["pages/administration"],

@@ -10,6 +10,7 @@ mod owners;
 mod previews;
 mod records;
 mod robots;
+mod searches;
 mod self_service;
 mod sign_on;
 mod visitor;

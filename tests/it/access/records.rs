@@ -63,7 +63,7 @@ fn every_request_is_recorded_with_its_client_and_the_rule() -> Result<()> {
 }
 
 /// The sentences of all pages of a search, the newest first.
-async fn sentences(client: &Client, query: &str) -> Result<Vec<String>> {
+pub(super) async fn sentences(client: &Client, query: &str) -> Result<Vec<String>> {
     let mut sentences = Vec::new();
     let mut until = String::new();
     loop {
@@ -77,7 +77,7 @@ async fn sentences(client: &Client, query: &str) -> Result<Vec<String>> {
 }
 
 /// Waits until a search gives exactly these sentences, in any order.
-async fn finds(client: &Client, query: &str, expected: &[&str]) -> Result<()> {
+pub(super) async fn finds(client: &Client, query: &str, expected: &[&str]) -> Result<()> {
     let mut expected = expected.to_vec();
     expected.sort_unstable();
     until_ok(SOON, query, async || {
@@ -137,8 +137,8 @@ fn changes_are_sentences_and_an_owner_only_gets_those_of_the_team() -> Result<()
         let hidden = work_in_two_teams(root, &follower).await?;
 
         let for_auditors = [
-            "user:root created the document access/default: anonymous gains pull on public/**, robot:ci gains push on team/**, \
-             user:auditor gains the permission audit, user:follower gains follow on team/**, user:manager gains manage on team/**, \
+            "user:root created the document access/default: user:manager gains manage on team/**, robot:ci gains push on team/**, \
+             user:writer gains push on team/**, anonymous gains pull on public/**, user:auditor gains the permission audit, \
              and 3 more rights change.",
             "user:root changed the document access/default: team:team gains the path team, and user:lead becomes an owner of the team team.",
             "user:root pushed team/app:v1.",

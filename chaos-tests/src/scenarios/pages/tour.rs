@@ -142,6 +142,8 @@ fn operations() -> Vec<TourStop> {
         TourStop::new("teams", Administrator, "/ui/teams"),
         TourStop::new("team-without-members", Administrator, "/ui/teams/mobile"),
         TourStop::new("audit", Administrator, "/ui/audit"),
+        TourStop::new("audit-rights", Administrator, "/ui/audit?action=rights"),
+        TourStop::new("audit-mistake", Administrator, "/ui/audit?repository=Payments").with_status(400),
         TourStop::new("cluster", Administrator, "/ui/cluster").with_tabs(&[
             "running",
             "accounts",

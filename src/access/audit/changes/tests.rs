@@ -60,7 +60,11 @@ fn count(store: &ChangeStore, who: &str) -> usize {
 fn causes(store: &ChangeStore, who: &str) -> Vec<GapCause> {
     store.set_through(now_ms()).unwrap();
     let coverage = ClusterCoverage { answers: vec![store.coverage().unwrap()], ..ClusterCoverage::default() };
-    let wanted = AuditFilter { only_changes: true, who: Some(who.to_owned()), ..AuditFilter::default() };
+    let wanted = AuditFilter {
+        only_changes: true,
+        who: Some(crate::access::audit::WantedAccount::new(who)),
+        ..AuditFilter::default()
+    };
     coverage.completeness(&wanted, now_ms()).gaps.iter().map(|gap| gap.cause).collect()
 }
 
