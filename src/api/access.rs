@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::documents::owners;
 use crate::access::{ADMINS, Client, Explained, Reason};
 use crate::documents::access::Permission;
+use crate::documents::account::user_name;
 use crate::http::error::{Code, HttpError};
 use crate::http::guard::Guard;
 use crate::http::request::{client, query};
@@ -108,11 +109,12 @@ pub(crate) async fn explain(guard: &Guard, request: &HttpRequest) -> Result<Expl
     Ok(ExplainedAccess { allowed: reason.is_some(), reason: format!("{meant}{why}"), allowed_for })
 }
 
-/// Whom people may mean by a name that no user of this registry has: a robot, or a user of an issuer.
+/// Whom people may mean by a name that no user of this registry has: the user that a login would take it for, a robot, or a
+/// user of an issuer.
 fn other_readings(who: &str, asking: &Client) -> Vec<String> {
     let Some(name) = Actor::parse(who).local_user() else { return Vec::new() };
     let of_issuers = asking.login_issuers().into_iter().map(|issuer| issuer.full_name(name));
-    std::iter::once(Actor::Robot(name).to_string()).chain(of_issuers).collect()
+    [Actor::User(&user_name(name)).to_string(), Actor::Robot(name).to_string()].into_iter().chain(of_issuers).collect()
 }
 
 /// Explains to an owner what another client may do in their paths. The reason only quotes the owner's documents, and does
@@ -173,7 +175,7 @@ fn permission(request: &HttpRequest) -> Result<Permission, HttpError> {
 
 fn repository(request: &HttpRequest) -> Result<Option<RepositoryName>, HttpError> {
     let name = query(request, "repository").filter(|name| !name.is_empty());
-    Ok(name.map(|name| name.parse::<RepositoryName>()).transpose()?)
+    Ok(name.map(|name| name.trim().parse::<RepositoryName>()).transpose()?)
 }
 
 /// The name of a client as access rules write it; empty for an anonymous one.

@@ -408,6 +408,11 @@ impl Policy {
         self.unpinned.iter().any(|pattern| pattern.is_match(account))
     }
 
+    /// The patterns for the namespaces that it applies to.
+    pub(crate) fn namespaces(&self) -> &[GlobMatcher] {
+        &self.namespaces
+    }
+
     pub(crate) fn selects(&self, namespace: &str) -> bool {
         self.namespaces.iter().any(|pattern| pattern.is_match(namespace))
     }

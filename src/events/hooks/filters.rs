@@ -19,11 +19,15 @@ pub(crate) fn filter_warning(
     documents: &InForce,
 ) -> Result<Option<String>, StorageError> {
     let DocumentContent::Hook(hook) = &document.content else { return Ok(None) };
-    mismatch(hook, registry, documents)
+    filter_mismatch(hook, registry, documents)
 }
 
 /// Why no existing tag passes the filters of a hook; `None` if one does, or if there is none to compare. Does blocking I/O.
-pub(super) fn mismatch(hook: &Hook, registry: &Registry, documents: &InForce) -> Result<Option<String>, StorageError> {
+pub(crate) fn filter_mismatch(
+    hook: &Hook,
+    registry: &Registry,
+    documents: &InForce,
+) -> Result<Option<String>, StorageError> {
     if !hook.filters_tags() {
         return Ok(None);
     }

@@ -35,7 +35,7 @@ use crate::process::problems::Problem;
 use crate::values::timestamp::now;
 use delivery::Delivery;
 use events::{About, HookEvent};
-pub(crate) use filters::filter_warning;
+pub(crate) use filters::{filter_mismatch, filter_warning};
 use formats::Notification;
 pub(crate) use receivers::receiver_warnings;
 use sender::Sender;
@@ -187,7 +187,7 @@ impl Hooks {
         if hook.filters_tags() {
             notes.push("the test ignores `repositories` and `tags`".to_owned());
         }
-        notes.extend(filters::mismatch(hook, state, &self.documents)?);
+        notes.extend(filter_mismatch(hook, state, &self.documents)?);
         let has_no_name = self.documents.registry_names(state)?.is_empty();
         if has_no_name && hook.registry.is_none() && hook.format != HookFormat::Slack {
             notes.push(format!(

@@ -4,10 +4,14 @@ use flotilla_raft::WholeState as _;
 use flotilla_storage::StorageError;
 
 use super::notes::NodeNotes;
-use crate::documents::policy::Mode;
+use crate::documents::policy::{Mode, Policy};
 use crate::kubernetes::survey::WebhookReach;
 use crate::node::Node;
 use crate::process::problems::{Problem, ProblemKind};
+use crate::values::text::first_of;
+
+/// How many policies a problem names.
+const NAMED_MAX: usize = 10;
 
 /// What to do about a policy without a webhook.
 pub(crate) const INSTALL_WEBHOOKS: &str =
@@ -48,9 +52,17 @@ impl NoWebhook {
         }
     }
 
-    pub(super) fn problem(self, policy: &str) -> Problem {
-        let message = format!("policy/{policy} has `mode: enforce`, but {}", self.reason());
-        Problem::new(ProblemKind::PolicyUnenforced, "", message, INSTALL_WEBHOOKS)
+    /// The problem that names the policies that should be enforced; `None` if there are none.
+    pub(super) fn problem(self, policies: &[Policy]) -> Option<Problem> {
+        let enforced = policies.iter().filter(|policy| policy.mode == Mode::Enforce);
+        let names = Vec::from_iter(enforced.map(|policy| format!("policy/{}", policy.name)));
+        let verb = match names.len() {
+            0 => return None,
+            1 => "has",
+            _ => "have",
+        };
+        let message = format!("{} {verb} `mode: enforce`, but {}", first_of(&names, NAMED_MAX), self.reason());
+        Some(Problem::new(ProblemKind::PolicyUnenforced, "", message, INSTALL_WEBHOOKS))
     }
 }
 
@@ -64,8 +76,5 @@ pub(crate) fn without_port(node: &Node) -> Result<Option<Problem>, StorageError>
         return Ok(None);
     }
     let policies = node.documents.policies_at(node.consensus.registry(), node.consensus.applied_index())?;
-    Ok(policies
-        .iter()
-        .find(|policy| policy.mode == Mode::Enforce)
-        .map(|policy| NoWebhook::NoPort.problem(&policy.name)))
+    Ok(NoWebhook::NoPort.problem(&policies))
 }

@@ -101,22 +101,21 @@ impl Oversight {
             Ok::<_, StorageError>((of.documents.scanner(registry)?, policies, settings))
         });
         let (keys, policies, settings) = read.await??;
-        let enforced = policies.iter().find(|policy| policy.mode == Mode::Enforce);
+        let is_enforcing = policies.iter().any(|policy| policy.mode == Mode::Enforce);
         let is_time = self.asked_at.is_none_or(|at| at.elapsed() >= ASK_EVERY);
         if is_time || keys.content.login.is_none() {
             self.key_trouble = provide_key(node, &keys).await.err().map(|error| format!("{error:#}"));
         }
         if is_time {
             self.asked_at = Some(Instant::now());
-            self.no_webhook = if enforced.is_some() { NoWebhook::find(node).await } else { None };
+            self.no_webhook = if is_enforcing { NoWebhook::find(node).await } else { None };
         }
 
         let mut problems = Vec::new();
-        if let Some(policy) = enforced
-            && let Some(lack) = self.no_webhook
+        if let Some(lack) = self.no_webhook
             && (lack == NoWebhook::NotInstalled || (lack == NoWebhook::NeverCalled && leads_for > UNCALLED_AFTER))
         {
-            problems.push(lack.problem(&policy.name));
+            problems.extend(lack.problem(&policies));
         }
         let now_ms = node.consensus.now_ms();
         if let Some(trouble) = &self.key_trouble {

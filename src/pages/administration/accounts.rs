@@ -6,13 +6,13 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use actix_web::{HttpRequest, HttpResponse, web};
-use flotilla_raft::{DocumentKind, DocumentName, Registry};
+use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::{Excerpt, Topic, badges, documents, parameter};
 use crate::documents::access::Permission;
-use crate::documents::account::{Robot, User};
+use crate::documents::account::{Robot, RobotToken, User};
 use crate::documents::in_force::{InForce, Versioned};
 use crate::documents::issuer::Issuer;
 use crate::http::error::{HttpError, blocking_http};
@@ -46,7 +46,10 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let registry = View::of(&request)?.everything()?;
     let is_admin = client.may(Permission::Admin, None);
     let search = parameter(&request, "search").unwrap_or_default();
-    let wanted = SearchTerms::of(&search);
+    let wanted = SearchTerms::of(match Actor::parse(&search) {
+        Actor::User(name) | Actor::Robot(name) | Actor::Group(name) => name,
+        _ => &search,
+    });
     let in_force = node.documents.clone();
     let found = blocking_http(move || MatchingAccounts::read(&in_force, &registry, &wanted, is_admin)).await?;
 
@@ -61,12 +64,14 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         DocumentKind::Issuer => issuers(&Excerpt::of(&found.issuers, &request, &address), now_ms),
         _ => users(&Excerpt::of(&found.users, &request, &address), is_admin, now_ms),
     };
+    // Until somebody has chosen a list, the filter looks in all.
+    let chosen = if asked.is_some() { Some(kind) } else { None };
     let content = html! {
         @if !node.guard.access().is_required() {
             (ui::note(Tone::Info, "Logins are turned off, so everybody may do everything without an account."))
         }
         @if !found.unreadable.is_empty() { (unreadable(&found.unreadable)) }
-        div.toolbar { (filter(&search, is_admin)) (kinds(&found, kind, &search)) }
+        div.toolbar { (filter(&search, chosen, is_admin)) (kinds(&found, kind, &search)) }
         (list)
         @if !is_admin { small { "Only administrators see the groups and teams of accounts." } }
     };
@@ -117,10 +122,11 @@ fn address_of(kind: DocumentKind, search: &str) -> String {
     format!("/ui/accounts?kind={kind}&search={}", in_query(search))
 }
 
-fn filter(search: &str, is_admin: bool) -> Markup {
+fn filter(search: &str, kind: Option<DocumentKind>, is_admin: bool) -> Markup {
     let label = if is_admin { "Filter by name, group or team" } else { "Filter by name" };
     html! { form.filters method="get" role="search" aria-label="Accounts" {
         input type="search" name="search" value=(search) placeholder=(label) aria-label=(label) autocapitalize="none";
+        @if let Some(kind) = kind { input type="hidden" name="kind" value=(kind); }
         button { "Filter" }
     } }
 }
@@ -170,13 +176,13 @@ fn users(excerpt: &Excerpt<'_, Versioned<User>>, is_admin: bool, now_ms: u64) ->
 }
 
 fn robots(excerpt: &Excerpt<'_, Versioned<Robot>>, is_admin: bool, now_ms: u64) -> Markup {
-    let head = html! { th { "Robot" } @if is_admin { th { "Team or groups" } } th { "Newest token" } th { "Changed" } };
+    let head = html! { th { "Robot" } @if is_admin { th { "Team or groups" } } th { "Tokens" } th { "Changed" } };
     let rows = html! {
         @for robot in excerpt.rows {
             tr {
                 td.name { (Icon::Robot) " " strong { (robot.content.name) } }
                 @if is_admin { td.wrap { (membership(&robot.content)) } }
-                td data-label="Token" { (newest_token(&robot.content, Duration::from_millis(now_ms))) }
+                td data-label="Tokens" { (tokens(&robot.content, Duration::from_millis(now_ms))) }
                 td data-label="Changed" { (ui::ago(now_ms, robot.since_ms)) }
             }
         }
@@ -191,8 +197,20 @@ fn membership(robot: &Robot) -> Markup {
     }
 }
 
-fn newest_token(robot: &Robot, now: Duration) -> Markup {
-    let Some(token) = robot.tokens.last() else { return ui::badge(Tone::Warning, None, "No token") };
+/// The tokens that are valid, the newest first, or else the one that has expired last.
+fn tokens(robot: &Robot, now: Duration) -> Markup {
+    let is_valid = |token: &&RobotToken| token.expires_at().is_none_or(|end| end > now);
+    let mut shown = Vec::from_iter(robot.tokens.iter().rev().filter(is_valid));
+    if shown.is_empty() {
+        shown.extend(robot.tokens.iter().max_by_key(|token| token.expires_at()));
+    }
+    html! {
+        @if shown.is_empty() { (ui::badge(Tone::Warning, None, "No token")) }
+        @for token in shown { div { (expiry(token, now)) } }
+    }
+}
+
+fn expiry(token: &RobotToken, now: Duration) -> Markup {
     match token.expires_at() {
         None => html! { "Never expires" },
         Some(end) if end <= now => ui::badge(Tone::Bad, None, html! { "Expired " (ui::moment(end)) }),

@@ -9,6 +9,7 @@ use super::{parameter, range, sentence, with_code};
 use crate::documents::account::is_account;
 use crate::documents::content::DocumentContent;
 use crate::documents::issuer::login_note;
+use crate::documents::policy::Policy;
 use crate::documents::revocations::shown_text;
 use crate::documents::source::{source_in, without_source};
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -27,6 +28,8 @@ struct DocumentRow {
     source: Option<String>,
     time_ms: u64,
     actor: String,
+    /// For a policy: its mode and its namespaces.
+    reach: Option<String>,
 }
 
 /// The name of a document within its kind, as a link to its page.
@@ -35,13 +38,19 @@ pub(super) fn link(kind: DocumentKind, name: &str) -> Markup {
 }
 
 /// The section with one page of the documents, filtered by `kind` and `search`.
-pub(super) async fn list(registry: Registry, request: &HttpRequest, now_ms: u64) -> Result<Markup, HttpError> {
+pub(super) async fn list(node: &Node, registry: Registry, request: &HttpRequest) -> Result<Markup, HttpError> {
     let kind = parameter(request, "kind").unwrap_or_default();
     let search = parameter(request, "search").unwrap_or_default();
     let start = skipped(request);
     let wanted_kind = kind.clone();
-    let wanted = SearchTerms::of(&search);
-    let mut rows = blocking_http(move || read_rows(&registry, &wanted_kind, &wanted, start)).await?;
+    let wanted = search.clone();
+    let in_force = node.documents.clone();
+    let revision = node.consensus.applied_index();
+    let mut rows = blocking_http(move || {
+        let policies = in_force.policies_at(&registry, revision)?;
+        read_rows(&registry, &policies, &wanted_kind, &wanted, start)
+    })
+    .await?;
 
     let address = format!("/ui/rules?kind={}&search={}&skip=", in_query(&kind), in_query(&search));
     let (previous, next) = neighbours(&address, start, rows.len() > ROWS);
@@ -59,7 +68,7 @@ pub(super) async fn list(registry: Registry, request: &HttpRequest, now_ms: u64)
             (ui::empty(Icon::Search, "No document matches this filter", &html! {}))
         } @else {
             (filter(&kind, &search))
-            (table(&rows, now_ms))
+            (table(&rows, node.consensus.now_ms()))
             (ui::pager(summary, previous.map(anchored), next.map(anchored)))
         }
     })
@@ -68,15 +77,22 @@ pub(super) async fn list(registry: Registry, request: &HttpRequest, now_ms: u64)
 /// The rows of a page, and one more if there is a next page. Reads no document after that. Does blocking I/O.
 fn read_rows(
     registry: &Registry,
+    policies: &[Policy],
     kind: &str,
-    wanted: &SearchTerms,
+    search: &str,
     start: usize,
 ) -> Result<Vec<DocumentRow>, StorageError> {
     let mut names = registry.document_names()?;
     names.retain(|name| !is_account(name) && (kind.is_empty() || name.kind_text() == kind));
     let mut rows = Vec::new();
     let mut to_skip = start;
-    for name in names.into_iter().filter(|name| wanted.is_in([name.as_str()])) {
+    let wanted = SearchTerms::of(search);
+    for name in names {
+        let is_policy = name.kind() == DocumentKind::Policy;
+        let policy = if is_policy { policies.iter().find(|policy| policy.name == name.name()) } else { None };
+        if !wanted.is_in([name.as_str()]) && !policy.is_some_and(|policy| has_setting(policy, search)) {
+            continue;
+        }
         let Some((_, version)) = registry.document_version(&name, None)? else { continue };
         let Some(text) = &version.text else { continue };
         if to_skip > 0 {
@@ -84,7 +100,13 @@ fn read_rows(
             continue;
         }
         let source = source_in(&name, text);
-        rows.push(DocumentRow { name, source, time_ms: version.time_ms, actor: version.actor });
+        rows.push(DocumentRow {
+            name,
+            source,
+            time_ms: version.time_ms,
+            actor: version.actor,
+            reach: policy.map(reach),
+        });
         if rows.len() > ROWS {
             break;
         }
@@ -92,12 +114,32 @@ fn read_rows(
     Ok(rows)
 }
 
+/// Whether a text is the mode of a policy, or one of its namespaces. A policy for all namespaces would match any text, so it has
+/// none.
+fn has_setting(policy: &Policy, text: &str) -> bool {
+    let text = text.to_lowercase();
+    let mut patterns = policy.namespaces().iter().filter(|pattern| !is_everything(pattern.as_str()));
+    policy.mode.to_string() == text || patterns.any(|pattern| pattern.as_str() == text || pattern.is_match(&text))
+}
+
+fn reach(policy: &Policy) -> String {
+    let patterns = Vec::from_iter(policy.namespaces().iter().map(|pattern| pattern.as_str()));
+    if patterns.iter().copied().any(is_everything) {
+        return format!("Mode {}, in all namespaces", policy.mode);
+    }
+    format!("Mode {}, in {}", policy.mode, patterns.join(", "))
+}
+
+fn is_everything(pattern: &str) -> bool {
+    matches!(pattern, "*" | "**")
+}
+
 fn filter(current: &str, search: &str) -> Markup {
     let kinds =
         DocumentKind::KNOWN.into_iter().filter(|kind| !matches!(kind, DocumentKind::User | DocumentKind::Robot));
     html! { form.filters method="get" action="/ui/rules#documents" role="search" aria-label="Documents" {
-        input type="search" name="search" value=(search) placeholder="Filter by name" aria-label="Filter by name"
-            autocapitalize="none";
+        input type="search" name="search" value=(search) placeholder="Filter by name or namespace"
+            aria-label="Filter by name or namespace" autocapitalize="none";
         select name="kind" aria-label="Kind of document" {
             option value="" { "All kinds" }
             @for kind in kinds.map(DocumentKind::as_str) {
@@ -113,7 +155,10 @@ fn table(documents: &[DocumentRow], now_ms: u64) -> Markup {
     let rows = html! {
         @for document in documents {
             tr {
-                td.name { a href={ "/ui/rules?document=" (document.name) } { (document.name) } }
+                td.name {
+                    a href={ "/ui/rules?document=" (document.name) } { (document.name) }
+                    @if let Some(reach) = &document.reach { small { (reach) } }
+                }
                 td.wrap { (source(document.source.as_deref())) }
                 td.wrap { (changed(document.time_ms, &document.actor, now_ms)) }
             }

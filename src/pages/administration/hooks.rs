@@ -1,13 +1,16 @@
 //! The page about hooks: whether their events arrive. Of a receiver it only shows the host, because a URL may be a secret.
 
+use std::collections::BTreeMap;
+
 use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::DocumentKind;
+use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::{Excerpt, Topic, documents, lag, sentence, with_full_stop};
+use super::{Excerpt, Topic, documents, lag, sentence, with_code, with_full_stop};
 use crate::api::hooks::statuses;
 use crate::documents::hook::{Destination, Hook, HookFormat};
-use crate::events::hooks::HookStatus;
+use crate::events::hooks::{HookStatus, filter_mismatch};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
@@ -19,15 +22,30 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let client = client(&request)?;
     let freshness = node.catch_up().await?;
     let registry = View::of(&request)?.everything()?;
-    let in_force = node.documents.clone();
-    let hooks = blocking_http(move || in_force.hooks(&registry)).await?;
     let mut statuses = statuses(&node, node.consensus.applied_index()).await?;
     statuses.sort_by_key(|status| status.trouble().is_empty());
 
     let excerpt = Excerpt::of(&statuses, &request, "/ui/hooks?skip=");
+    let shown = Vec::from_iter(excerpt.rows.iter().map(|status| status.name.clone()));
+    let in_force = node.documents.clone();
+    let (hooks, mismatches) = blocking_http(move || {
+        let hooks = in_force.hooks(&registry)?;
+        let mut mismatches = BTreeMap::new();
+        for (_, hook) in hooks.iter().filter(|(_, hook)| shown.contains(&hook.content.name)) {
+            if let Some(reason) = filter_mismatch(&hook.content, &registry, &in_force)? {
+                mismatches.insert(hook.content.name.clone(), reason);
+            }
+        }
+        Ok::<_, StorageError>((hooks, mismatches))
+    })
+    .await?;
     let hook_of = |name: &str| hooks.iter().map(|(_, hook)| &*hook.content).find(|hook| hook.name == name);
     let head = html! { th { "Hook" } th { "State" } th { "Lag" } th { "Last error" } };
-    let rows = html! { @for status in excerpt.rows { (row(status, hook_of(&status.name), node.consensus.now_ms())) } };
+    let rows = html! {
+        @for status in excerpt.rows {
+            (row(status, hook_of(&status.name), mismatches.get(&status.name).map(String::as_str), node.consensus.now_ms()))
+        }
+    };
     let content = html! {
         @if statuses.is_empty() {
             (nothing())
@@ -50,16 +68,20 @@ fn nothing() -> Markup {
     ui::empty(Icon::Hook, "There are no hooks yet", &advice)
 }
 
-fn row(status: &HookStatus, hook: Option<&Hook>, now_ms: u64) -> Markup {
+/// `mismatch` says why no tag passes the filters of the hook.
+fn row(status: &HookStatus, hook: Option<&Hook>, mismatch: Option<&str>, now_ms: u64) -> Markup {
     let name = html! {
         (documents::link(DocumentKind::Hook, &status.name))
         @if let Some(hook) = hook { small { (receiver(hook)) } }
     };
     html! { tr {
         td.name { (ui::named(Icon::Hook, &name)) }
-        td.nowrap { (state(status)) }
+        td.nowrap { (state(status, mismatch.is_some())) }
         td.nowrap data-label="Lag" { (lag(status.lag_seconds)) }
-        td.wrap.explained { (errors(status, now_ms)) }
+        td.wrap.explained {
+            (errors(status, now_ms))
+            @if let Some(mismatch) = mismatch { p { (with_code(&sentence(mismatch))) } }
+        }
     } }
 }
 
@@ -75,7 +97,7 @@ fn receiver(hook: &Hook) -> String {
     }
 }
 
-fn state(status: &HookStatus) -> Markup {
+fn state(status: &HookStatus, matches_nothing: bool) -> Markup {
     let (tone, words) = if status.error.is_some() {
         (Tone::Bad, "Cannot run")
     } else if status.failure.is_some() {
@@ -86,6 +108,8 @@ fn state(status: &HookStatus) -> Markup {
         (Tone::Warning, "Lost events")
     } else if status.lag_seconds > 0 {
         (Tone::Info, "Catching up")
+    } else if matches_nothing {
+        (Tone::Warning, "Matches nothing")
     } else {
         (Tone::Good, "Up to date")
     };

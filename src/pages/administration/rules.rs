@@ -42,7 +42,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let mut used = blocking_http(move || QuotaUse::of(&state, rules.all_quotas())).await?;
     used.sort_by_key(|quota| Reverse(quota.used_bytes.saturating_mul(1000) / quota.limit_bytes.max(1)));
     let now_ms = node.consensus.now_ms();
-    let list = documents::list(registry, &request, now_ms).await?;
+    let list = documents::list(&node, registry, &request).await?;
     let content = html! {
         div.columns { (image_check) (client_check) }
         @if !used.is_empty() { (quotas(&used)) }

@@ -4,7 +4,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::RepositoryName;
 use maud::{Markup, html};
 
-use super::{Topic, parameter, sentence, with_code};
+use super::{Excerpt, Topic, parameter, sentence, with_code};
 use crate::access::Client;
 use crate::admission::workloads::{Patience, RunningImage, RunningImages};
 use crate::documents::access::Permission;
@@ -18,9 +18,6 @@ use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::other_clusters::Reporter;
 use crate::registry::view::View;
 use crate::trust::inspection::index::Question;
-
-/// How many images the page has. Those that need attention come first.
-const IMAGES_MAX: usize = 1000;
 
 /// `GET /ui/running`; with `search`, the images that have a vulnerability or a package.
 pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -37,7 +34,10 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let only = parameter(&request, "cluster");
     let knows_cluster = node.workloads.is_connected() || !clusters.is_empty();
     let found = match node.workloads.images(&[], only.as_deref(), None).await {
-        Ok(found) => images(&found, &client),
+        Ok(found) => {
+            let address = format!("/ui/running?cluster={}&skip=", in_query(only.as_deref().unwrap_or_default()));
+            images(&found, &Excerpt::of(&found.images, &request, &address), &client)
+        }
         Err(error) if knows_cluster => ui::note(Tone::Warning, sentence(&error.message())),
         Err(error) => {
             let advice = html! { p { (with_code(&sentence(&error.message()))) } };
@@ -92,10 +92,11 @@ fn cluster_form(clusters: &[Reporter], only: Option<&str>) -> Markup {
     } }
 }
 
-fn images(found: &RunningImages, client: &Client) -> Markup {
+/// The images that need attention come first.
+fn images(found: &RunningImages, excerpt: &Excerpt<'_, RunningImage>, client: &Client) -> Markup {
     let is_fine = found.would_start == found.images.len() && found.blocked_pods == 0;
     let head = html! { th { "Image" } th { "If it had to start again" } th { "Used by" } };
-    let rows = html! { @for image in found.images.iter().take(IMAGES_MAX) { (image_row(image, client)) } };
+    let rows = html! { @for image in excerpt.rows { (image_row(image, client)) } };
     html! {
         (ui::note(if is_fine { Tone::Good } else { Tone::Warning }, html! { strong { (found.summary()) } }))
         @for warning in &found.warnings { (ui::note(Tone::Warning, sentence(warning))) }
@@ -103,9 +104,9 @@ fn images(found: &RunningImages, client: &Client) -> Markup {
             (ui::empty(Icon::Image, "No images are known to run", &html! { p { "The images of pods and workloads appear here." } }))
         } @else {
             (ui::flowing_table("Images that run", &head, &rows))
+            (excerpt.pager)
         }
         small {
-            @if found.images.len() > IMAGES_MAX { "Only the first " (ui::number(IMAGES_MAX as u64)) " are shown. " }
             @if !found.platforms.is_empty() { "Platforms in use: " (found.platforms.join(", ")) ". " }
             @if found.images.iter().any(RunningImage::can_be_fetched) {
                 code { "flotilla running --fetch" } " stores what is missing."

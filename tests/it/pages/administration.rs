@@ -1,11 +1,13 @@
 //! The pages for operators: who sees what, and long lists.
 
 use anyhow::{Result, ensure};
-use chaos_tests::client::Client;
+use chaos_tests::client::{Client, Way};
+use chaos_tests::image::Image;
+use chaos_tests::wait::until_ok;
 
 use super::page;
 use crate::access::on_protected;
-use crate::fixture::add;
+use crate::fixture::{SOON, add};
 
 #[test]
 fn operators_get_lists_with_only_what_they_may_read() -> Result<()> {
@@ -22,8 +24,57 @@ fn operators_get_lists_with_only_what_they_may_read() -> Result<()> {
         root.apply("kind: hook\nname: deploy\nurl: https://hooks.example/very-secret?key=very-secret").await?;
         let hooks = page(&auditor, "/ui/hooks", 200).await?;
         ensure!(hooks.contains("to hooks.example") && !hooks.contains("very-secret"), "{hooks}");
+        an_idle_hook_says_why(root).await?;
+        policies_show_where_they_apply(root).await?;
+        robots_are_found_and_described(root).await
+    })
+}
+
+async fn an_idle_hook_says_why(root: &Client) -> Result<()> {
+    root.apply("kind: hook\nname: deploy\nurl: http://127.0.0.1:1/\nrepositories: [teem/**]").await?;
+    root.push("team/app", "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+    let hooks = page(root, "/ui/hooks", 200).await?;
+    ensure!(hooks.contains("no repository matches yet") && !hooks.contains("Up to date"), "{hooks}");
+    Ok(())
+}
+
+async fn policies_show_where_they_apply(root: &Client) -> Result<()> {
+    root.apply(
+        "{kind: policy, name: baseline, mode: enforce, default: approve, namespaces: [staging, 'prod-*']}\n---\n\
+         {kind: policy, name: production, mode: enforce, default: approve, namespaces: ['prod-*']}",
+    )
+    .await?;
+    let staging = page(root, "/ui/rules?search=staging", 200).await?;
+    ensure!(
+        staging.contains("Mode enforce, in staging, prod-*") && !staging.contains("policy/production"),
+        "{staging}"
+    );
+    let checked = page(root, "/ui/rules?image=nginx:1.29&namespace=prod-shop", 200).await?;
+    ensure!(checked.contains("baseline (enforce), production (enforce)"), "{checked}");
+    ensure!(checked.contains("Only webhooks enforce policies, and no "), "{checked}");
+    let mistaken = page(root, "/ui/rules?image=nginx:1.29&namespace=Prod-Shop", 200).await?;
+    ensure!(mistaken.contains(r#"value="Prod-Shop" autocapitalize="none" aria-invalid"#), "{mistaken}");
+    ensure!(mistaken.contains("rite prod-shop.") && mistaken.contains(r#"value="nginx:1.29""#), "{mistaken}");
+    until_ok(SOON, "the problem names both policies", async || {
+        let cluster = page(root, "/ui/cluster", 200).await?;
+        ensure!(cluster.contains("policy/baseline, policy/production have"), "{cluster}");
         Ok(())
     })
+    .await
+}
+
+async fn robots_are_found_and_described(root: &Client) -> Result<()> {
+    let [permanent, expired] = ["a", "b"].map(|digit| digit.repeat(64));
+    let tokens = format!("[{{sha256: {permanent}}}, {{sha256: {expired}, expires: '2020-01-01T00:00:00Z'}}]");
+    root.apply(&format!("{{kind: robot, name: ci, tokens: {tokens}}}")).await?;
+    let listed = page(root, "/ui/accounts?kind=robot&search=robot:ci", 200).await?;
+    ensure!(listed.contains("Never expires") && !listed.contains("Expired"), "{listed}");
+    ensure!(listed.contains(r#"name="kind" value="robot""#), "the filter would leave the robots: {listed}");
+    for who in ["ci", "Root+"] {
+        let answer = page(root, &format!("/ui/rules?who={who}&may=push&repository=team/app"), 200).await?;
+        ensure!(answer.contains("Yes: taken as "), "{answer}");
+    }
+    Ok(())
 }
 
 async fn only_administrators_see_groups(root: &Client, auditor: &Client) -> Result<()> {
