@@ -162,9 +162,12 @@ fn tell_completeness(found: &AuditRecords, gaps: &[String]) -> ExitCode {
 }
 
 fn table(found: &AuditRecords) -> String {
-    let mut table = output::table(["time", "node", "address", "status", "what happened", "allowed by"])
-        .internal(&["node", "status", "allowed by"])
-        .optional(&["address"]);
+    let mut table = output::table(["time", "node", "address", "status", "what happened", "allowed by"]).internal(&[
+        "node",
+        "address",
+        "status",
+        "allowed by",
+    ]);
     for record in &found.records {
         let status = if record.is_request() { record.status.to_string() } else { "-".to_owned() };
         let sentence = record.sentence.as_deref().unwrap_or_default();

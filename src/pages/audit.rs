@@ -200,7 +200,7 @@ fn nothing(is_cut: bool) -> Markup {
 
 /// `records` begins with the oldest.
 fn table(records: &[AuditRecord<'_>], now_ms: u64) -> Markup {
-    let head = html! { th { "What happened" } th { "When" } th { "From" } th { "Allowed by" } };
+    let head = html! { th { "What happened" } th { "When" } th { "Address" } th { "Allowed by" } };
     let rows = html! {
         @for record in records.iter().rev() {
             tr {

@@ -83,7 +83,8 @@ impl WantedImages {
     /// # Errors
     /// The text can match nothing. The message says why.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let text = bare(text).trim_end_matches('…');
+        // A sentence ends a shortened digest with an ellipsis.
+        let text = bare(text).split('…').next().unwrap_or_default();
         let (pattern, reference) = match (text.split_once('@'), text.rsplit_once(':')) {
             (Some((tagged, digest)), _) => {
                 let pattern = tagged.split_once(':').map_or(tagged, |(pattern, _)| pattern);
@@ -210,6 +211,9 @@ mod tests {
             ("bo", "user:bob", false),
         ] {
             assert_eq!(WantedAccount::new(typed).includes(account), is_included, "{typed} {account}");
+        }
+        for typed in ["erin@example.com", "corp/erin@example.com", "user:corp/erin@example.com"] {
+            assert!(WantedAccount::new(typed).includes_login("user:corp/erin@example.com"), "{typed}");
         }
     }
 

@@ -25,7 +25,9 @@ pub(super) async fn freeze_node(driver: &Driver, users: &CompanyUsers, cluster: 
 
         cluster.node(0).pause()?;
         let noticed = until_ok(NOTICED_WITHIN, "the page says that its node hangs", async || {
-            window.shows(&[STOPPED, " UTC.", "Ask another node: n"]).await
+            window.shows(&[STOPPED, " UTC.", "Ask another node: n"]).await?;
+            ensure!(!window.text().await?.contains("Healthy"), "it still says that the cluster is healthy");
+            Ok(())
         })
         .await;
         let script = "return [...document.querySelectorAll('#outdated a')].map((link) => link.href).sort()";
