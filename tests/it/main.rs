@@ -102,6 +102,7 @@ mod standalone;
 mod storage_limit;
 mod strict_tls;
 mod surface;
+mod tables;
 mod tags;
 mod team_backups;
 mod tooling;
