@@ -106,6 +106,8 @@ struct BlobsInner {
     /// The digests whose number of copies differs from the configuration.
     replicas: RwLock<Replicas>,
     suspected: broadcast::Sender<Digest>,
+    /// Held during each step of counting quotas, so that many refused pushes do not fill the log with steps.
+    counting: tokio::sync::Mutex<()>,
     /// `None` until the cache has started.
     room_requests: Mutex<Option<mpsc::Sender<RoomRequest>>>,
 }
@@ -114,6 +116,7 @@ impl Blobs {
     /// Creates the blobs of a node. `disk` has this node's files, and `peers` reaches the files of the other nodes.
     pub(crate) fn new(consensus: Consensus, disk: BlobStore, config: Arc<Config>, peers: PeerClient) -> Self {
         let inner = BlobsInner {
+            counting: tokio::sync::Mutex::default(),
             room_requests: Mutex::default(),
             peers,
             // Each of the other nodes may have as many open sessions as this one.

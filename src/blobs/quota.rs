@@ -77,14 +77,15 @@ impl Blobs {
         let consensus = self.consensus();
         let began = Instant::now();
         while began.elapsed() < COUNT_TIMEOUT {
+            let _turn = self.inner.counting.lock().await;
+            if wanted.is_some() && !consensus.registry().is_counting(wanted)? {
+                return Ok(true);
+            }
             let step_began = Instant::now();
             let Ok(answer) = consensus.propose(Uuid::new_v4(), Command::CountQuotas).await else { break };
             consensus.wait_applied(answer.revision, APPLY_TIMEOUT).await;
             if answer.result != Ok(Outcome::Unfinished) {
                 return Ok(answer.result.is_ok());
-            }
-            if wanted.is_some() && !consensus.registry().is_counting(wanted)? {
-                return Ok(true);
             }
             // Leave half of the time to other writes.
             tokio::time::sleep(step_began.elapsed()).await;

@@ -2,10 +2,11 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Method};
+use chaos_tests::cluster::Options;
 use serde_json::{Value, json};
 
 use crate::access::on_protected;
-use crate::fixture::{add, tags_of, want};
+use crate::fixture::{add, on_cluster_with, succeeds, tags_of, want};
 
 pub(crate) const PATH: &str = "/api/v1/clusters/v1/report";
 
@@ -61,6 +62,30 @@ fn retention_only_trusts_a_report_that_was_begun_after_its_plan() -> Result<()> 
 
         root.delete("/api/v1/documents/cluster/v1").await?.expect(&[200])?;
         ensure!(elsewhere.post("/api/v1/retention/run").await?.json()["deleted"] == 2);
+        Ok(())
+    })
+}
+
+#[test]
+fn retention_keeps_in_a_copy_what_runs_under_the_old_name() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        for tag in ["running", "unused", "newest"] {
+            crate::fixture::push_index(&client, "team/app", tag, &["amd64"]).await?;
+        }
+        client
+            .apply("{kind: retention, rules: [{repositories: '**', keep_newest: 1}]}\n---\n{kind: cluster, name: v1}")
+            .await?;
+        report(&client, &client.get(PATH).await?.expect(&[200])?.json(), "uid", &["running"], 200).await?;
+        succeeds(cluster, &["promote", "--all", "team/app", "renamed/app"]).await?;
+        let expired = async || {
+            let plan = client.get("/api/v1/retention/plan").await?.expect(&[200])?.json();
+            let tags = plan["tags"].as_array().into_iter().flatten().filter(|tag| tag["repository"] == "renamed/app");
+            anyhow::Ok(Value::from_iter(tags.map(|tag| tag["tag"].clone())))
+        };
+        ensure!(expired().await? == json!(["unused"]));
+        client.delete("/api/v1/repositories/team/app").await?.expect(&[200])?;
+        ensure!(expired().await? == json!(["running", "unused"]));
         Ok(())
     })
 }

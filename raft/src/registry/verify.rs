@@ -153,6 +153,8 @@ impl Registry {
             self.verify_as::<crate::rules::LaterPatterns>(key, stored)
         } else if key.starts_with(&keys::last_tags()) {
             self.verify_as::<Tag>(key, stored)
+        } else if key.starts_with(&keys::original("")) {
+            self.verify_as::<RepositoryName>(key, stored)
         } else if is(keys::layout()) {
             self.verify_as::<ClusterLayout>(key, stored)
         } else if is(keys::total_size()) {

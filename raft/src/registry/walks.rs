@@ -6,6 +6,7 @@ use super::{Registry, WALK_PAGE};
 use crate::names::{RepositoryName, Tag};
 use crate::paging;
 use crate::records::{ManifestRecord, TagRecord};
+use crate::state_machine::keys;
 
 /// How many manifests are read at a time. Their records are larger than other rows.
 const MANIFESTS_PAGE: usize = 500;
@@ -26,6 +27,17 @@ impl Registry {
     /// All [repositories, including deleted ones](Self::repositories_with_deleted).
     pub fn walk_repositories_with_deleted(&self) -> impl Iterator<Item = Result<RepositoryName, StorageError>> {
         paging::rows(|last| self.repositories_with_deleted(last, WALK_PAGE))
+    }
+
+    /// All repositories that were copied whole, each with its original.
+    pub fn copies(&self) -> Result<Vec<(RepositoryName, RepositoryName)>, StorageError> {
+        let prefix = keys::original("");
+        let mut copies = Vec::new();
+        self.each_row(&prefix, |key, stored| {
+            copies.push((keys::text_after(key, prefix.len())?, self.decoded(stored)?));
+            Ok(())
+        })?;
+        Ok(copies)
     }
 
     /// All [digests that are stored as files](Self::file_blobs), with their sizes in bytes.

@@ -30,6 +30,9 @@ pub(super) fn copy(state: &mut State<'_>, copy: &HistoryCopy) -> Applied {
         originals.push((tag, original));
     }
 
+    if state.exists(&keys::repository(to))? {
+        state.put(keys::original(to.as_str()), from)?;
+    }
     for (tag, original) in originals {
         copy_tag(state, to, tag, original)?;
     }

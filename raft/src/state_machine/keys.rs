@@ -350,6 +350,11 @@ pub(crate) fn dropped_count(number: u64) -> Vec<u8> {
     [dropped_counts(), number.to_be_bytes().to_vec()].concat()
 }
 
+/// The row with the repository that another one was copied from. Without a name, the prefix of all such rows.
+pub(crate) fn original(copy: &str) -> Vec<u8> {
+    key(Keyspace::Meta, &[b"original/", copy.as_bytes()])
+}
+
 /// The row that marks an attachment whose image was deleted, and can no longer be restored.
 pub(crate) fn orphaned(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
     key(Keyspace::Meta, &[b"orphaned/", repository.as_str().as_bytes(), NAME_END, &digest.to_key()])

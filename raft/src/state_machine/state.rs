@@ -448,6 +448,10 @@ impl<'a> State<'a> {
             return self.put(key, record);
         }
         self.delete(key);
+        let original = keys::original(repository.as_str());
+        if self.exists(&original)? {
+            self.delete(original);
+        }
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Images that run in Kubernetes, or that its pod templates name. Neither retention rules nor eviction delete them.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -100,6 +101,21 @@ impl InUse {
             self.listed_ms = Some(self.listed_ms.map_or(reported_ms, |listed_ms| listed_ms.min(reported_ms)));
         }
         Ok(())
+    }
+
+    /// Adds the images in use under the names of their copies, which the workloads are about to switch to. That ends when
+    /// the original is deleted. Does blocking I/O.
+    fn with_copies(mut self, registry: &Registry) -> Result<Self, StorageError> {
+        let mut copies = Copies::new();
+        for (copy, original) in registry.copies()? {
+            if registry.repository_exists(&original)? {
+                copies.entry(original).or_default().push(copy);
+            }
+        }
+        add_copies(&mut self.tags, &copies);
+        add_copies(&mut self.digests, &copies);
+        add_copies(&mut self.signing, &copies);
+        Ok(self)
     }
 
     fn add_replicas(&mut self, images: Vec<UsedAtReplica>) {
@@ -221,6 +237,17 @@ impl InUse {
     }
 }
 
+/// The copies of each repository that has any.
+type Copies = HashMap<RepositoryName, Vec<RepositoryName>>;
+
+fn add_copies<T: Clone + Eq + Hash>(used: &mut HashSet<(RepositoryName, T)>, copies: &Copies) {
+    let mut added = Vec::new();
+    for (original, image) in used.iter() {
+        added.extend(copies.get(original).into_iter().flatten().map(|copy| (copy.clone(), image.clone())));
+    }
+    used.extend(added);
+}
+
 impl Maintenance {
     /// Whether finding the images in use needs the API server.
     pub(crate) fn asks_kubernetes(&self) -> bool {
@@ -268,6 +295,13 @@ impl Maintenance {
     /// Fails if the API server does not say what runs. Nothing may be deleted then.
     pub(crate) async fn in_use(&self) -> Result<InUse, CollectError> {
         self.in_use_by(Age::New, None).await
+    }
+
+    /// What the rules must keep: the images [in use](Self::in_use), and their copies.
+    pub(super) async fn kept_from_rules(&self) -> Result<InUse, CollectError> {
+        let in_use = self.in_use().await?;
+        let registry = self.consensus.registry().clone();
+        Ok(blocking(move || in_use.with_copies(&registry)).await??)
     }
 
     /// The images that are in use now, without the images that `site` has reported as a replica of this site.

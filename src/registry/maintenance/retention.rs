@@ -145,7 +145,7 @@ impl Maintenance {
         are_new: bool,
     ) -> Result<Expired, CollectError> {
         let maintenance = self.clone();
-        let in_use = self.in_use().await?;
+        let in_use = self.kept_from_rules().await?;
         let expired = blocking(move || {
             let mut expired = Expired::default();
             let in_force = maintenance.consensus.rules();
@@ -246,7 +246,7 @@ impl Maintenance {
             return Ok(Vec::new());
         }
         let maintenance = self.clone();
-        let in_use = self.in_use().await?;
+        let in_use = self.kept_from_rules().await?;
         let found = blocking(move || {
             let mut found = Vec::new();
             for (repository, planned) in &planned {

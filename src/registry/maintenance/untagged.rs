@@ -54,7 +54,7 @@ impl Maintenance {
 
     async fn due_images(&self, notice: Duration) -> Result<DueImages, CollectError> {
         self.report_pulls().await?;
-        let (noticed, in_use) = futures::try_join!(self.rules_older_than(notice), self.in_use())?;
+        let (noticed, in_use) = futures::try_join!(self.rules_older_than(notice), self.kept_from_rules())?;
         let is_noticed = noticed.is_some();
         let in_force = match noticed {
             Some(rules) => rules,
