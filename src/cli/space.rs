@@ -16,7 +16,6 @@ use crate::terminal::output::{facts, say_empty, table};
 #[derive(Debug, clap::Args)]
 pub(super) struct Space {
     /// A repository, or the path of several
-    #[arg(value_parser = image_names::pattern)]
     path: String,
 
     #[command(flatten)]

@@ -77,13 +77,12 @@ impl Registry {
         }
 
         let scopes = HashSet::<&String>::from_iter(rules.quotas(repository).map(|quota| &quota.repositories));
-        for (digest, size, usage) in unused.into_iter().take(FREED_MAX.saturating_sub(freed.sizes.len())) {
-            freed.sizes.insert(digest, size);
-            for scope in &scopes {
-                let holdings = freed.holdings.entry((*scope).clone()).or_default();
-                if usage == Some(Usage::InUse) {
-                    *holdings.entry(digest).or_default() += 1;
-                }
+        unused.truncate(FREED_MAX.saturating_sub(freed.sizes.len()));
+        freed.sizes.extend(unused.iter().map(|(digest, size, _)| (*digest, *size)));
+        for scope in scopes {
+            let holdings = freed.holdings.entry(scope.clone()).or_default();
+            for (digest, _, _) in unused.iter().filter(|(_, _, usage)| *usage == Some(Usage::InUse)) {
+                *holdings.entry(*digest).or_default() += 1;
             }
         }
         Ok(())

@@ -159,12 +159,17 @@ impl fmt::Display for FreedSpace {
             return write!(out, "This frees no space, because the images stay.");
         }
         write!(out, "This frees up to {} on the disks, at {}.", ByteSize(self.bytes), self.freed_at)?;
+        let mut gaining =
+            Vec::from_iter(self.quotas.iter().filter(|quota| quota.at_once_bytes + quota.later_bytes > 0));
+        if gaining.is_empty() && !self.quotas.is_empty() {
+            return write!(out, " It makes no further room in a quota.");
+        }
         // Those that have to wait matter most.
-        let (waiting, others): (Vec<_>, Vec<_>) = self.quotas.iter().partition(|quota| quota.later_bytes > 0);
-        for quota in waiting.into_iter().chain(others).take(NAMED_QUOTAS_MAX) {
+        gaining.sort_by_key(|quota| quota.later_bytes == 0);
+        for quota in gaining.iter().take(NAMED_QUOTAS_MAX) {
             write!(out, " {quota}")?;
         }
-        match self.quotas.len().saturating_sub(NAMED_QUOTAS_MAX) {
+        match gaining.len().saturating_sub(NAMED_QUOTAS_MAX) {
             0 => Ok(()),
             more => write!(out, " It also makes room in {more} more."),
         }
@@ -184,7 +189,6 @@ impl fmt::Display for FreedQuota {
             Some(time) => {
                 write!(out, "The quota for {name} gets {at_once} at once, and {later} only by {time}, {reason}.")
             }
-            None if self.at_once_bytes == 0 => write!(out, "The use of the quota for {name} does not change."),
             None => write!(out, "The quota for {name} gets {at_once} at once."),
         }
     }
