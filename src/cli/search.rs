@@ -112,7 +112,7 @@ impl Search {
             request.query(&[("unknown", unknown)]).query(&[("skip", skip)])
         };
         let response = self.query.node.open(Method::GET, "/api/v1/search", fill).await?;
-        Ok(accepted(api::of_new_route(response)?).await?.json().await?)
+        Ok(accepted(response).await?.json().await?)
     }
 }
 

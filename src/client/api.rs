@@ -36,8 +36,7 @@ use failure::UnusableSecret;
 use waiting::WaitError;
 
 pub(crate) use failure::{
-    Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, if_not_admin, of_new_route, refusal, succeeded,
-    with_retries,
+    Failure, GaveUp, NoAnswer, PAUSE, RETRY_TIMEOUT, accepted, if_not_admin, refusal, succeeded, with_retries,
 };
 pub(crate) use local::{CONFIG_FILE, ConfiguredNode};
 

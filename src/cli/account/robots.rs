@@ -208,7 +208,7 @@ async fn request_token(
 ) -> anyhow::Result<IssuedRobotToken> {
     let response =
         node.open(Method::POST, &format!("/api/v1/robots/{name}{below}"), |request| request.json(body)).await?;
-    let issued = api::accepted(api::of_new_route(response)?).await?.json().await.with_context(|| {
+    let issued = api::accepted(response).await?.json().await.with_context(|| {
         format!(
             "the token is stored, but the response was lost: get another with `flotilla robot token {name} --revoke`"
         )

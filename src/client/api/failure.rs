@@ -10,7 +10,6 @@ use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
 use super::sent_login::SentLogin;
-use crate::http::FLOTILLA_REVISION;
 use crate::terminal::output::complain;
 use crate::values::timestamp::{now, to_second};
 
@@ -173,15 +172,6 @@ pub(crate) async fn accepted(answer: Response) -> anyhow::Result<Response> {
         _ => "",
     };
     bail!("{}{advice}", refusal(status, &body))
-}
-
-/// Fails if the node is too old to know the route of a request.
-pub(crate) fn of_new_route(response: Response) -> anyhow::Result<Response> {
-    anyhow::ensure!(
-        response.status() != StatusCode::NOT_FOUND || response.headers().contains_key(FLOTILLA_REVISION.as_str()),
-        "this command needs a node of Flotilla 0.18 or later: upgrade the nodes first, or use the CLI of their release"
-    );
-    Ok(response)
 }
 
 /// Corrects the refusal of a command that needs `admin`, but begins with a request for which `audit` is enough.
