@@ -85,8 +85,7 @@ pub(crate) fn looks_like_host(first: &str) -> bool {
 /// Reads the id of a vulnerability, and returns it in upper case.
 pub(crate) fn vulnerability(text: &str) -> Result<String, String> {
     const ID_MAX: usize = 300;
-    // Web pages write ids with other dashes.
-    let id = bare(text).to_uppercase().replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-");
+    let id = with_plain_dashes(&bare(text).to_uppercase());
     let is_number = |part: &str| part.len() >= 4 && part.bytes().all(|digit| digit.is_ascii_digit());
     let is_valid = match id.strip_prefix("CVE") {
         Some(rest) => {
@@ -102,4 +101,9 @@ pub(crate) fn vulnerability(text: &str) -> Result<String, String> {
         return Err("expected one id, such as CVE-2026-1234 or GHSA-jfh8-c2jp-5v3q".to_owned());
     }
     Ok(id)
+}
+
+/// Replaces the dashes that web pages write in ids and names.
+pub(crate) fn with_plain_dashes(text: &str) -> String {
+    text.replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-")
 }

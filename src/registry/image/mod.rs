@@ -24,7 +24,7 @@ pub(crate) use former_tags::former_tags;
 pub(crate) use graph::ImageGraph;
 pub(crate) use manifest::{Descriptor, Manifest, is_index};
 pub(crate) use merge::{Merged, merged};
-pub(crate) use name::{ImageName, Pointer, ShortDigest, without_host};
+pub(crate) use name::{ImageName, Pointer, ShortDigest, digest_key, without_host};
 pub(crate) use parts::OmittedPart;
 pub(crate) use platform::Platform;
 pub(crate) use runnable::may_configure_container;

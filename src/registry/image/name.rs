@@ -36,10 +36,9 @@ impl ShortDigest {
         Self::parse(digits).or_else(|| Self::parse(&format!("sha256:{digits}")))
     }
 
-    /// Whether it agrees with the first 16 digits of a digest.
-    pub(crate) fn begins_key(&self, first_digits: u64) -> bool {
-        let own = self.lowest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-        (own ^ first_digits).leading_zeros() as usize >= 4 * self.digits.min(16)
+    /// Whether it agrees with a [`digest_key`].
+    pub(crate) fn begins_key(&self, key: u64) -> bool {
+        (digest_key(&self.lowest) ^ key).leading_zeros() as usize >= 4 * self.digits.min(16)
     }
 
     /// The prefix that the keys of all digests with this beginning share.
@@ -61,6 +60,11 @@ impl fmt::Display for ShortDigest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}:{:.*}", self.lowest.algorithm().name(), self.digits, self.lowest.hex().to_string())
     }
+}
+
+/// The first 16 digits of a digest. Nobody can make a second file for given ones.
+pub(crate) fn digest_key(digest: &Digest) -> u64 {
+    digest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// An image within a repository.

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::files::DOCUMENT_MEMORY;
 use super::{Examiner, Unread};
-use crate::registry::image::{Artifact, Descent, Descriptor, Manifest, Platform};
+use crate::registry::image::{Artifact, Descent, Descriptor, Manifest, Platform, digest_key};
 use crate::trust::scans::Build;
 use crate::values::json;
 
@@ -49,11 +49,6 @@ pub(super) struct NamedBase {
     /// May be empty.
     pub(super) name: String,
     pub(super) digest: Option<Digest>,
-}
-
-/// The first 16 digits of a digest. Nobody can make a second file for given ones.
-pub(super) fn digest_key(digest: &Digest) -> u64 {
-    digest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// An entry of an index.

@@ -164,7 +164,11 @@ impl<'a> Searcher<'a> {
     /// Whether there may be images that the index lacks.
     fn is_partial(&self) -> bool {
         let contents = self.contents;
-        contents.needs_sweep || contents.is_full() || contents.changed.len() > FEW_MAX || self.touched.has_gap
+        contents.needs_sweep
+            || contents.has_failed
+            || contents.is_full()
+            || contents.changed.len() > FEW_MAX
+            || self.touched.has_gap
     }
 
     /// The repository of an entry, if the client may pull the image, and if that is still there.
@@ -185,23 +189,29 @@ impl<'a> Searcher<'a> {
             fewest_layers: HashMap::new(),
             is_partial: self.is_partial(),
         };
+        for key in self.touched.images.iter().chain(&self.contents.changed) {
+            let may_be_meant = key.repository.as_ref().is_some_and(|it| wanted.is_repository(it) && self.view.sees(it));
+            wanted.is_partial |= may_be_meant && !self.contents.images.contains_key(key);
+        }
         let mut lacks_platform = false;
         for (key, image) in &self.contents.images {
             if !key.repository.as_ref().is_some_and(|repository| wanted.is_repository(repository)) {
                 continue;
             }
             let Some(repository) = self.pullable(key, image)? else { continue };
-            let digests = image.platforms.iter().map(|part| part.digest).chain([key.digest]);
-            let is_meant = match (&name.digest, &name.tag) {
-                (Some(pointer), _) => digests.clone().any(|digest| is_digest(pointer, &digest)),
+            let is_whole_meant = match (&name.digest, &name.tag) {
+                (Some(pointer), _) => is_digest(pointer, &key.digest),
                 (None, Some(tag)) => self.examiner.registry().tag_was(repository, tag, &key.digest, u64::MAX)?,
                 (None, None) => true,
             };
-            if !is_meant {
-                continue;
+            if is_whole_meant {
+                wanted.digests.insert(key.digest);
             }
-            wanted.digests.extend(digests);
             for platform in &image.platforms {
+                if !is_whole_meant && !name.digest.as_ref().is_some_and(|it| is_digest(it, &platform.digest)) {
+                    continue;
+                }
+                wanted.digests.insert(platform.digest);
                 lacks_platform |= !platform.is_stored;
                 wanted.add(platform, &BaseMatch::Stored { key, platform, tag: name.tag.clone() });
                 let layers = platform.layers.len();

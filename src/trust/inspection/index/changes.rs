@@ -7,9 +7,9 @@ use flotilla_raft::{Change, Changed, DocumentKind, Place, Registry};
 use flotilla_storage::StorageError;
 
 use super::image::{ImageKey, IndexedImage};
+use crate::registry::image::digest_key;
 use crate::registry::view::{has_history, history_mark};
 use crate::trust::inspection::Examiner;
-use crate::trust::inspection::outline::digest_key;
 
 /// The most changes that are read to catch up. After more, every entry is checked again.
 const CHANGES_MAX: usize = 20_000;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::changes::Touched;
 use super::image::{ImageKey, IndexedImage, compacted};
 use super::rows::Rows;
-use crate::trust::inspection::outline::digest_key;
+use crate::registry::image::digest_key;
 
 /// The most new images that wait to be read. A sweep finds the others.
 const CHANGED_MAX: usize = 100_000;
@@ -36,6 +36,8 @@ pub(super) struct IndexContents {
     pub(super) changed: IndexSet<ImageKey>,
     /// Whether there may be tagged images that are neither in `images` nor in `changed`.
     pub(super) needs_sweep: bool,
+    /// Whether a manifest could not be listed or read, in the last sweep or since.
+    pub(super) has_failed: bool,
     /// The images that did not fit, by [`left_out_key`].
     left_out: HashSet<u64>,
 }

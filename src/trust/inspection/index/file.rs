@@ -16,7 +16,7 @@ use super::contents::IndexContents;
 const NAME: &str = "image-index";
 
 /// Another release may read reports differently. The number changes with the layout of the contents.
-const FORMAT: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"), ", image index 1");
+const FORMAT: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"), ", image index 2");
 
 /// The contents of the index, and their file. Cheap to clone.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ struct FileInner {
 }
 
 impl IndexFile {
-    /// Begins to read the file, while the node opens its state.
+    /// Begins to read the file in the background.
     pub(crate) fn open(data_dir: &Path) -> Self {
         let file =
             Self(Arc::new(FileInner { path: data_dir.join(NAME), contents: OnceLock::new(), saving: Mutex::new(()) }));

@@ -94,7 +94,7 @@ impl Question {
         }
     }
 
-    /// Reads a text that names any of these, by its form.
+    /// Reads any kind of question, and tells the kind by the form of the text.
     pub(crate) fn guess(text: &str) -> Result<Self, String> {
         let text = bare(text);
         let question = Self::of_reports(text)?;
@@ -138,9 +138,9 @@ impl Question {
         let has_number =
             before_colon.split('-').skip(1).any(|part| part.starts_with(|first: char| first.is_ascii_digit()));
         let package = PackageQuestion::parse(&id)?;
-        // In an id, a colon does not begin a version.
         let is_id = has_number && !id.ends_with(".JAR");
         Ok(if is_id {
+            // In an id, a colon does not begin a version.
             Self::Either(PackageQuestion { name: id.to_lowercase(), version: String::new() })
         } else {
             Self::Package(package)
@@ -224,9 +224,9 @@ impl fmt::Display for Question {
 
 impl PackageQuestion {
     fn parse(text: &str) -> Result<Self, String> {
-        let text = bare(text).to_lowercase().replace(['\u{2010}', '\u{2011}', '\u{2013}'], "-");
-        // The names of npm's packages can begin with this sign.
+        let text = name::with_plain_dashes(&bare(text).to_lowercase());
         let text = text.trim_end_matches(['@', ' ']).trim_end_matches(".jar");
+        // The names of npm's packages can begin with `@`.
         let at_sign = text.rsplit_once('@').filter(|(name, _)| !name.is_empty());
         let at_separator = text.rsplit_once([' ', ':']).filter(|(_, last)| is_version(last));
         let (name, version) = at_sign.or(at_separator).unwrap_or((text, ""));

@@ -13,10 +13,10 @@ use super::image::{
     ImageInputs, ImageKey, IndexedCommit, IndexedImage, IndexedList, IndexedPlatform, IndexedReport, Origin, compacted,
 };
 use super::rows::Rows;
-use crate::registry::image::{Artifact, ImageGraph};
+use crate::registry::image::{Artifact, ImageGraph, digest_key};
 use crate::trust::inspection::attached_file::ReportList;
 use crate::trust::inspection::attachments::{Attachments, PlacedFile};
-use crate::trust::inspection::outline::{Outline, PlatformManifest, digest_key};
+use crate::trust::inspection::outline::{Outline, PlatformManifest};
 use crate::trust::inspection::{Examiner, Unread, Wanted};
 use crate::trust::scans::Tables;
 

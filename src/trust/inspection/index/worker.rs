@@ -29,15 +29,20 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// A slice hangs after this time.
 const SLICE_LIMIT: Duration = Duration::from_secs(10 * 60);
 
-/// How often all manifests are compared with the index, and how many are listed at a time.
+/// How often all manifests are compared with the index: usually, and while it is known to lack some.
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
-const SWEEP_EVERY_WHILE_FULL: Duration = Duration::from_secs(10 * 60);
+const SWEEP_EVERY_WHILE_LACKING: Duration = Duration::from_secs(10 * 60);
 const FIRST_SWEEP_AFTER: Duration = Duration::from_secs(20);
+
+/// How many manifests a sweep lists at a time.
 const SWEEP_PAGE: usize = 500;
 
 /// When an image that could not be read in full is read again. The delay doubles each time.
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3 * 60);
+
+/// The most images that wait for a retry. A sweep finds the others.
+const RETRIES_MAX: usize = 10_000;
 
 /// The index is saved when a crash would lose this much work, and otherwise at this interval.
 const UNSAVED_WORK_MAX: Duration = Duration::from_secs(10);
@@ -52,6 +57,8 @@ struct Worker {
     /// `None` between sweeps.
     sweep: Option<Sweep>,
     next_sweep: Instant,
+    /// When the next sweep begins if the index lacks images by then.
+    next_early_sweep: Instant,
     retries: HashMap<ImageKey, Retry>,
     /// The retries that are due.
     due: Vec<ImageKey>,
@@ -67,6 +74,7 @@ struct Sweep {
     /// The last manifest that was listed; `None` if the repository is finished.
     after: Option<Digest>,
     listed: Vec<ImageKey>,
+    has_failed: bool,
 }
 
 struct Retry {
@@ -132,7 +140,10 @@ impl ImageIndex {
 
     /// Does blocking I/O.
     fn save(&self) {
-        self.0.file.save(self.0.store.free_bytes().unwrap_or(0).saturating_sub(self.0.min_free_bytes));
+        match self.0.store.free_bytes() {
+            Ok(free_bytes) => self.0.file.save(free_bytes.saturating_sub(self.0.min_free_bytes)),
+            Err(error) => tracing::warn!(%error, "cannot save the index of images, because the free space is unknown"),
+        }
     }
 }
 
@@ -142,6 +153,7 @@ impl Worker {
             index,
             sweep: None,
             next_sweep: Instant::now() + FIRST_SWEEP_AFTER,
+            next_early_sweep: Instant::now() + FIRST_SWEEP_AFTER,
             retries: HashMap::new(),
             due: Vec::new(),
             unsaved_work: Duration::ZERO,
@@ -194,15 +206,39 @@ impl Worker {
             return self.list_more(examiner);
         };
         let began = Instant::now();
+        let retry = self.retries.remove(&key);
         // One damaged repository must not stop the work on all others. Its images count as not indexed.
-        if let Err(error) = self.update(examiner, &key, runs, revision) {
-            let repository = key.repository.as_ref().map(RepositoryName::as_str);
-            tracing::warn!(repository, digest = %key.digest, %error, "cannot index an image");
-            self.index.contents().write().remove(&key);
-        }
+        let needs_retry = match self.update(examiner, &key, runs, revision) {
+            Ok(()) => self.index.contents().read().images.get(&key).is_some_and(IndexedImage::needs_retry),
+            Err(error) => {
+                let repository = key.repository.as_ref().map(RepositoryName::as_str);
+                tracing::warn!(repository, digest = %key.digest, %error, "cannot index an image");
+                self.index.contents().write().remove(&key);
+                self.note_failure();
+                true
+            }
+        };
         self.index.contents().write().changed.swap_remove(&key);
+        if needs_retry && self.retries.len() < RETRIES_MAX {
+            let delay = retry.map_or(FIRST_RETRY_DELAY, |retry| RETRY_DELAY_MAX.min(2 * retry.delay));
+            self.retries.insert(key, Retry { at: Instant::now() + delay, delay });
+        }
         self.unsaved_work += began.elapsed();
         Ok(true)
+    }
+
+    /// The index counts as partial until a whole sweep has succeeded.
+    fn note_failure(&mut self) {
+        self.index.contents().write().has_failed = true;
+        if let Some(sweep) = &mut self.sweep {
+            sweep.has_failed = true;
+        }
+    }
+
+    fn is_sweep_due(&self, now: Instant) -> bool {
+        let contents = self.index.contents().read();
+        let is_lacking = contents.is_full() || contents.has_failed || self.retries.len() >= RETRIES_MAX;
+        contents.needs_sweep || now >= if is_lacking { self.next_early_sweep } else { self.next_sweep }
     }
 
     fn next_unasked(&mut self) -> Option<ImageKey> {
@@ -215,7 +251,7 @@ impl Worker {
         let now = Instant::now();
         let Some(sweep) = &mut self.sweep else {
             self.due.extend(self.retries.iter().filter(|(_, retry)| retry.at <= now).map(|(key, _)| key.clone()));
-            if now >= self.next_sweep || self.index.contents().read().needs_sweep {
+            if self.is_sweep_due(now) {
                 let mut contents = self.index.contents().write();
                 contents.tidy(self.index.0.memory_max_bytes);
                 // No repository lists the images of other registries.
@@ -231,29 +267,38 @@ impl Worker {
             sweep.repository = registry.repositories(sweep.repository.as_ref().map(RepositoryName::as_str), 1)?.pop();
         }
         let Some(repository) = &sweep.repository else {
-            self.sweep = None;
             let mut contents = self.index.contents().write();
             contents.needs_sweep = false;
-            self.next_sweep = now + if contents.is_full() { SWEEP_EVERY_WHILE_FULL } else { SWEEP_EVERY };
+            contents.has_failed = sweep.has_failed;
+            self.sweep = None;
+            self.next_sweep = now + SWEEP_EVERY;
+            self.next_early_sweep = now + SWEEP_EVERY_WHILE_LACKING;
             return Ok(true);
         };
         let after = sweep.after.take();
-        if !repository.holds_scans() {
-            let page = registry.manifests_at(repository, u64::MAX, after.as_ref(), SWEEP_PAGE)?;
-            if page.len() == SWEEP_PAGE {
-                sweep.after = page.last().map(|(digest, _)| *digest);
+        if repository.holds_scans() {
+            return Ok(true);
+        }
+        match registry.manifests_at(repository, u64::MAX, after.as_ref(), SWEEP_PAGE) {
+            Ok(page) => {
+                if page.len() == SWEEP_PAGE {
+                    sweep.after = page.last().map(|(digest, _)| *digest);
+                }
+                let key = |(digest, _)| ImageKey { repository: Some(repository.clone()), digest };
+                sweep.listed.extend(page.into_iter().map(key));
             }
-            let keys = page.into_iter().map(|(digest, _)| ImageKey { repository: Some(repository.clone()), digest });
-            sweep.listed.extend(keys);
+            Err(error) => {
+                tracing::warn!(%repository, %error, "cannot list the manifests of a repository for the index");
+                self.note_failure();
+            }
         }
         Ok(true)
     }
 
     /// Brings the entry of a manifest up to date with `revision`.
-    fn update(&mut self, examiner: &Examiner, key: &ImageKey, runs: bool, revision: u64) -> Result<(), StorageError> {
+    fn update(&self, examiner: &Examiner, key: &ImageKey, runs: bool, revision: u64) -> Result<(), StorageError> {
         let contents = self.index.contents();
         let now_ms = examiner.shared.consensus.now_ms();
-        let retry = self.retries.remove(key);
         let has_run = contents.read().images.get(key).filter(|image| image.has_run_lately(now_ms)).map(|it| it.ran_ms);
         let ran_ms = if runs { Some(now_ms) } else { has_run };
         let need = if ran_ms.is_some() { Need::Reports } else { need_by_tags(examiner, key)? };
@@ -266,8 +311,7 @@ impl Worker {
         let is_same = |image: &IndexedImage| {
             image.inputs.stamp == inputs.stamp
                 && image.reports.is_some() == (need == Need::Reports)
-                && !image.is_partly_read()
-                && !image.awaits_config
+                && !image.needs_retry()
         };
         let is_unchanged = contents.read().images.get(key).is_some_and(is_same);
         let mut read = None;
@@ -284,10 +328,6 @@ impl Worker {
         image.inputs = inputs;
         image.checked_revision = revision;
         image.ran_ms = ran_ms.unwrap_or(0);
-        if image.is_partly_read() || image.awaits_config {
-            let delay = retry.map_or(FIRST_RETRY_DELAY, |retry| RETRY_DELAY_MAX.min(2 * retry.delay));
-            self.retries.insert(key.clone(), Retry { at: Instant::now() + delay, delay });
-        }
         contents.insert(key.clone(), image);
         contents.limit(self.index.0.memory_max_bytes, now_ms);
         Ok(())
@@ -301,6 +341,12 @@ impl Worker {
             self.saved_at = Instant::now();
             self.saved_revision = revision;
         }
+    }
+}
+
+impl IndexedImage {
+    fn needs_retry(&self) -> bool {
+        self.is_partly_read() || self.awaits_config
     }
 }
 
