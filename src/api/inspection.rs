@@ -37,8 +37,8 @@ const BRIEF_TAGS_MAX: usize = 5000;
 #[cfg_attr(test, utoipa::path(
     params(
         ("image" = String, Query, description = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`. The first 12 digits of a digest are enough"),
-        ("findings" = Option<String>, Query, description = "List up to 10,000 findings with this severity, or this text in their id or package. Empty for all"),
-        ("packages" = Option<String>, Query, description = "List up to 10,000 packages with this text in their name. Empty for all"),
+        ("findings" = Option<String>, Query, description = "List up to 10,000 findings that have each of these words as their severity, or in their id, package or version. Empty for all"),
+        ("packages" = Option<String>, Query, description = "List up to 10,000 packages with these words in their name or version. Empty for all"),
     ),
     responses((status = 200, body = Inspection), (status = 404, body = Object, description = "There is no such image")),
 ))]

@@ -93,7 +93,9 @@ pub(super) async fn search_running(node: web::Data<Node>, request: HttpRequest) 
     let cluster = query(&request, "cluster");
     let view = View::of(&request)?;
     let exposure = node
-        .search_running(&view, freshness, question, cluster.as_deref(), AnswerPage::Everything, Patience::Command)
+        .search_running(&view, freshness, cluster.as_deref(), Patience::Command, move |searcher| {
+            Ok(searcher.ask(&question, AnswerPage::Everything)?)
+        })
         .await?;
     Ok(at_revision(revision, freshness, &exposure))
 }

@@ -8,7 +8,7 @@ use crate::http::error::HttpError;
 use crate::http::freshness::Freshness;
 use crate::registry::image::{ImageName, Pointer};
 use crate::registry::view::{Repository, View};
-use crate::trust::inspection::index::{AnswerPage, Exposure, Lineage, Question, SearchScope, Searcher};
+use crate::trust::inspection::index::{AnswerPage, Lineage, Question, SearchScope, Searcher};
 
 /// How many of the images that are built on a base are listed with it.
 const DERIVED_MAX: usize = 10;
@@ -28,23 +28,22 @@ impl Node {
         self.index.search(view, scope, patience.for_index(), work).await
     }
 
-    /// Asks all images that run, or `only` those in one cluster.
+    /// Runs `work` with all images that run, or `only` those in one cluster.
     ///
     /// # Errors
     /// 403 without the permission `audit`, 404 if no cluster is known, 503 if one cannot be asked.
-    pub(crate) async fn search_running(
+    pub(crate) async fn search_running<T: Send + 'static>(
         &self,
         view: &View,
         freshness: Freshness,
-        question: Question,
         only: Option<&str>,
-        page: AnswerPage,
         patience: Patience,
-    ) -> Result<Exposure, HttpError> {
+        work: impl FnOnce(&Searcher<'_>) -> Result<T, HttpError> + Send + 'static,
+    ) -> Result<T, HttpError> {
         view.everything()?;
         let in_use = Some(self.workloads.all_images_in_use(only).await?);
         let scope = SearchScope { freshness, path: String::new(), in_use, is_only_running: true };
-        self.index.search(view, scope, patience.for_index(), move |searcher| Ok(searcher.ask(&question, page)?)).await
+        self.index.search(view, scope, patience.for_index(), work).await
     }
 
     /// The base of an image, and the first images that are built on it; `None` if it is something else, such as a chart.

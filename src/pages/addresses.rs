@@ -37,6 +37,11 @@ pub(super) fn of_image(repository: impl Display, reference: impl Display) -> Str
     format!("/ui/repositories/{repository}?image={reference}")
 }
 
+/// The list of all tags of an image.
+pub(super) fn of_tags(repository: impl Display, image: impl Display) -> String {
+    format!("{}&tab=tags", of_image(repository, image))
+}
+
 /// The list of the repositories in a path.
 pub(super) fn of_path(path: impl Display) -> String {
     format!("/?path={path}")

@@ -1,65 +1,66 @@
 //! Shows which images have something. The search, the list of what runs and the page of a base share this.
 
 use actix_web::HttpRequest;
+use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::addresses::{self, ROWS, in_query, of_image};
+use super::addresses::{in_query, of_image, of_tags};
+use super::paging::Paging;
 use super::ui::{self, Icon, Tone, capitalized, counted, limited, unverified};
 use crate::http::request::query;
-use crate::trust::inspection::index::{AnswerPage, BaseImage, ExposedImage, Exposure, Question, ReportMatch};
+use crate::trust::inspection::index::{BaseImage, ExposedImage, Judgement, Question, ReportMatch, Searcher};
 
 /// How many tags, workloads and matches of an image are named. Its page has the others.
 const NAMED_MAX: usize = 3;
 
-/// The page of an answer that a request asks for.
-pub(super) fn page(request: &HttpRequest) -> AnswerPage {
-    let skipped = addresses::skipped(request);
-    match query(request, "unknown") {
-        Some(_) => AnswerPage::Unknown { skipped, limit: ROWS },
-        None => AnswerPage::Affected { skipped, limit: ROWS },
-    }
+/// The part of an answer that a request asks for.
+pub(super) struct AnswerQuery {
+    pub(super) paging: Paging,
+    /// Lists the images that could not be judged, instead of the affected ones.
+    is_unknown: bool,
+    now_ms: u64,
 }
 
-/// The summary of an answer, and the images on a `page` of it. `address` is that of the first page, and has a query.
-pub(super) fn answer(question: &Question, found: &Exposure, page: AnswerPage, address: &str, now_ms: u64) -> Markup {
-    let tone = match question {
-        _ if found.affected_count() == 0 && !found.is_complete() => Tone::Warning,
-        Question::Vulnerability(_) if found.affected_count() > 0 => Tone::Bad,
-        _ => Tone::Neutral,
-    };
-    let of_unknown = format!("{address}&unknown");
-    let (images, total, skipped, own_address) = match page {
-        AnswerPage::Unknown { skipped, .. } => (&found.unknown, found.unknown_count(), skipped, of_unknown.as_str()),
-        AnswerPage::Affected { skipped, .. } => (&found.affected, found.affected_count(), skipped, address),
-        AnswerPage::Everything => (&found.affected, found.affected_count(), 0, address),
-    };
-    let summary = html! { p {
-        bdi { (found.summary(question).join(" ")) } " "
-        @if own_address != address {
-            a href=(address) { "List the affected images" }
-        } @else if found.unknown_count() > 0 {
-            a href=(of_unknown) { "List the images that could not be judged" }
-        }
-    } };
-    let caveats = found.caveats(question);
-    html! {
-        (ui::notice(tone, &summary))
-        @if !images.is_empty() { (table(images, now_ms)) }
-        @if total > ROWS as u64 { (pager(own_address, skipped, total, &counted(total, "image", "images"))) }
-        @if !caveats.is_empty() { p.muted { (caveats.join(" ")) } }
+impl AnswerQuery {
+    pub(super) fn of(request: &HttpRequest, now_ms: u64) -> Self {
+        Self { paging: Paging::of(request), is_unknown: query(request, "unknown").is_some(), now_ms }
     }
-}
 
-/// Says which of `total` rows a page has, and links to its neighbours. `address` is that of the first page, and has a query.
-/// `all` is the total with its noun.
-pub(super) fn pager(address: &str, skipped: usize, total: u64, all: &str) -> Markup {
-    let first = skipped as u64 + 1;
-    let last = total.min((skipped + ROWS) as u64);
-    let is_part = total > ROWS as u64 && first <= total;
-    let summary =
-        if is_part { format!("{} to {} of {all}", ui::number(first), ui::number(last)) } else { all.to_owned() };
-    let (previous, next) = addresses::neighbours(&format!("{address}&skip="), skipped, last < total);
-    ui::pager(summary, previous, next)
+    /// The summary of an answer, and a page of its images. `address` is that of the first page, and has a query.
+    pub(super) fn show<'a>(
+        &self,
+        searcher: &Searcher<'a>,
+        question: &Question,
+        judged: &Judgement<'a>,
+        address: &str,
+    ) -> Result<Markup, StorageError> {
+        let found = &judged.counts;
+        let tone = match question {
+            _ if found.affected_count() == 0 && !found.is_complete() => Tone::Warning,
+            Question::Vulnerability(_) if found.affected_count() > 0 => Tone::Bad,
+            _ => Tone::Neutral,
+        };
+        let of_unknown = format!("{address}&unknown");
+        let summary = html! { p {
+            bdi { (found.summary(question).join(" ")) } " "
+            @if self.is_unknown {
+                a href=(address) { "List the affected images" }
+            } @else if found.unknown_count() > 0 {
+                a href=(of_unknown) { "List the images that could not be judged" }
+            }
+        } };
+        let all = if self.is_unknown { &judged.unknown } else { &judged.affected };
+        let page = self.paging.find(all, |candidate| candidate.order());
+        let images = page.rows(all).iter().map(|candidate| searcher.explain(judged, candidate));
+        let images = images.collect::<Result<Vec<_>, _>>()?;
+        let caveats = found.caveats(question);
+        Ok(html! {
+            (ui::notice(tone, &summary))
+            @if !images.is_empty() { (table(&images, self.now_ms)) }
+            (page.pager(if self.is_unknown { &of_unknown } else { address }, "images"))
+            @if !caveats.is_empty() { p.muted { (caveats.join(" ")) } }
+        })
+    }
 }
 
 /// The images with what was found in each.
@@ -99,7 +100,9 @@ pub(super) fn title(image: &ExposedImage, parameters: &str) -> Markup {
         @if let (Some(digest), false) = (image.digest, others.len() < image.tags.len()) { small { (ui::short(&digest.to_string())) } }
         @if !others.is_empty() { small {
             "Also " (Vec::from_iter(others.iter().take(NAMED_MAX).map(|tag| tag.as_str())).join(", "))
-            @if more > 0 { " and " (counted(more, "other tag", "other tags")) }
+            @if let (1.., Some(repository), Some(digest)) = (more, &image.repository, image.digest) {
+                " and " a href=(of_tags(repository, digest)) { (counted(more, "other tag", "other tags")) }
+            }
         } }
         @for user in &image.used_by { small { bdi { (capitalized(limited(user))) } } }
     };

@@ -112,11 +112,13 @@ fn better_page(request: &HttpRequest, status: StatusCode) -> Option<String> {
 
 /// The page about the image that a path such as `/team/app:v1` names, whether it exists or not.
 fn image_page(path: &str) -> Option<String> {
-    let name = path.trim_matches('/');
-    if ["v1", "v2", "api", "ui", "login"].contains(&name.split('/').next()?) {
+    let name: ImageName = percent_decode_str(path.trim_matches('/')).decode_utf8().ok()?.parse().ok()?;
+    // Without a tag or a digest, these are more likely the mistyped addresses of other routes.
+    let is_route =
+        |start: &&str| name.path.strip_prefix(*start).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    if name.pointer().is_none() && ["v1", "v2", "api/v1", "ui", "login"].iter().any(is_route) {
         return None;
     }
-    let name: ImageName = percent_decode_str(name).decode_utf8().ok()?.parse().ok()?;
     let repository: RepositoryName = name.path.parse().ok()?;
     Some(match name.pointer() {
         Some(image) => addresses::of_image(&repository, image),

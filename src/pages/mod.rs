@@ -17,6 +17,7 @@ mod image;
 mod layout;
 mod login;
 mod middleware;
+mod paging;
 mod repositories;
 mod repository;
 mod search;

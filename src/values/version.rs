@@ -1,5 +1,7 @@
 //! The order of tags as versions, and which of them is the newest release.
 
+use serde::{Deserialize, Serialize};
+
 /// A run of digits or of letters. A number is before a word, and a longer number after a shorter one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Piece {
@@ -70,6 +72,29 @@ pub(crate) struct Version {
     rest: Vec<Piece>,
     /// `None` if the tag may be no version: without a `v` or a dot, a number may be that of a build or a day.
     numbering: Option<Numbering>,
+}
+
+/// A tag that sorts by its [`Version`], and then as text. It is serialized as its text.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) struct TagByVersion(Version, String);
+
+impl TagByVersion {
+    pub(crate) fn of(tag: &str) -> Self {
+        Self::from(tag.to_owned())
+    }
+}
+
+impl From<String> for TagByVersion {
+    fn from(tag: String) -> Self {
+        Self(Version::of(&tag), tag)
+    }
+}
+
+impl From<TagByVersion> for String {
+    fn from(tag: TagByVersion) -> Self {
+        tag.1
+    }
 }
 
 /// Ranks the tags of one repository as releases.

@@ -13,7 +13,7 @@ use crate::http::freshness::Freshness;
 use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::addresses::{in_query, of_image};
-use crate::pages::affected;
+use crate::pages::affected::AnswerQuery;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::other_clusters::Reporter;
 use crate::registry::view::View;
@@ -61,13 +61,12 @@ async fn search(node: &Node, request: &HttpRequest, freshness: Freshness, text: 
     // This form has no options that could say what an ambiguous text means.
     let question = Question::guess(text).or_else(|_| Question::of_reports(text))?;
     let view = View::of(request).map_err(|error| error.message())?;
-    let page = affected::page(request);
-    let found = node
-        .search_running(&view, freshness, question.clone(), None, page, Patience::Page)
-        .await
-        .map_err(|error| error.message())?;
+    let asked = AnswerQuery::of(request, node.consensus.now_ms());
     let address = format!("/ui/running?search={}", in_query(text));
-    Ok(affected::answer(&question, &found, page, &address, node.consensus.now_ms()))
+    let found = node.search_running(&view, freshness, None, Patience::Page, move |searcher| {
+        Ok(asked.show(searcher, &question, &searcher.judge_all(&question)?, &address)?)
+    });
+    found.await.map_err(|error| error.message())
 }
 
 fn search_form(text: &str) -> Markup {

@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use flotilla_storage::Digest;
 use maud::{Markup, html};
 
+use super::ImagePage;
 use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::node::Node;
@@ -13,10 +14,15 @@ use crate::pages::addresses;
 use crate::pages::ui::{self, Icon, Tone, ago_at, capitalized, limited};
 use crate::registry::oci::content;
 use crate::registry::view::{Handout, Item, Purpose, Repository, View};
-use crate::trust::inspection::{Attachment, AttachmentRole, Inspection, READ_TIMEOUT};
+use crate::trust::inspection::{Attachment, AttachmentRole, READ_TIMEOUT};
+use crate::values::escape;
 
 /// The tab with the attachments.
-pub(super) fn tab(inspection: &Inspection, now_ms: u64) -> Markup {
+pub(super) fn tab(page: &ImagePage<'_>) -> Markup {
+    let inspection = &page.inspection;
+    let now_ms = page.named.now_ms;
+    let name = format!("{}@{}", page.full_repository, page.image.digest);
+    let plain = if addresses::is_plain(page.named.request) { "--plain-http " } else { "" };
     let head = html! { th { "Attachment" } th { "Signed" } th { "Made" } th.number { "Size" } (ui::buttons_heading()) };
     let rows = html! { @for one in &inspection.attachments { (row(&inspection.repository, one, now_ms)) } };
     html! {
@@ -29,7 +35,8 @@ pub(super) fn tab(inspection: &Inspection, now_ms: u64) -> Markup {
             (ui::empty(Icon::Signature, "Nothing is attached", &html! { p { "Signatures, scans and SBOMs appear here." } }))
         }
         @if inspection.older_attachments > 0 {
-            small { "Not shown: " (ui::counted(inspection.older_attachments, "older attachment", "older attachments")) "." }
+            small { "Not shown: " (ui::counted(inspection.older_attachments, "older attachment", "older attachments")) ". This lists all referrers:" }
+            (ui::command(format!("oras discover {plain}{}", escape::argument(&name))))
         }
     }
 }
@@ -44,7 +51,7 @@ fn row(repository: &str, one: &Attachment, now_ms: u64) -> Markup {
     html! { tr {
         td.name { (ui::named(icon, &title(one))) }
         td.wrap { @match &one.objection {
-            Some(reason) => { "Does not count: " bdi { (limited(reason)) } }
+            Some(reason) => { "Does not count: " (ui::long_text(reason, |text| html! { bdi { (text) } })) }
             None => {
                 bdi { (capitalized(limited(&one.author()))) }
                 @if one.signers.is_empty() && one.is_signed { " " (ui::unverified()) }

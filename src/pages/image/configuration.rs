@@ -5,7 +5,8 @@ use std::time::Duration;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::{ImagePage, LINES_MAX, first_of};
+use super::{ImagePage, LINES_MAX};
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone, limited};
 
 /// The usual settings, each with its name for people.
@@ -22,7 +23,7 @@ const SETTINGS: [(&str, &str); 10] = [
     ("WorkingDir", "Working directory"),
 ];
 
-/// The largest manifest that is shown as it is written, in bytes.
+/// The largest manifest that is indented, in bytes.
 const RAW_MAX: usize = 32 << 10;
 
 /// A field of a configuration, or one of its several values.
@@ -41,13 +42,14 @@ pub(super) fn applies(page: &ImagePage<'_>) -> bool {
 }
 
 /// The tab with the settings and the annotations.
-pub(super) fn tab(page: &ImagePage<'_>) -> Markup {
+pub(super) fn tab(page: &ImagePage<'_>, address: &str) -> Markup {
+    let paging = Paging::of(page.named.request).with_rows(LINES_MAX);
     let mut settings = lines(&page.shown().config["config"]);
     settings.sort_by(|one, other| (one.field, &one.key).cmp(&(other.field, &other.key)));
     let annotations = Vec::from_iter(annotations(page));
     html! {
-        @if !settings.is_empty() { (settings_card(&settings)) }
-        @if !annotations.is_empty() { (annotations_card(&annotations)) }
+        @if !settings.is_empty() { (settings_card(&paging, address, &settings)) }
+        @if !annotations.is_empty() { (annotations_card(&paging, address, &annotations)) }
         @if page.shown().lacks_config() {
             (ui::note(Tone::Neutral, "The configuration is missing, too large or unreadable."))
         } @else if settings.is_empty() && annotations.is_empty() {
@@ -61,29 +63,30 @@ fn annotations<'a>(page: &'a ImagePage<'_>) -> impl Iterator<Item = (&'a str, &'
     page.image.manifest.annotations.iter().chain(below)
 }
 
-fn settings_card(settings: &[ConfigLine<'_>]) -> Markup {
-    let shown = &settings[..settings.len().min(LINES_MAX)];
+fn settings_card(paging: &Paging, address: &str, settings: &[ConfigLine<'_>]) -> Markup {
+    let listed = paging.of_list("Settings").find_in_fixed(settings);
     let content = html! {
-        dl { @for group in shown.chunk_by(|one, other| one.field == other.field) {
+        dl { @for group in listed.rows(settings).chunk_by(|one, other| one.field == other.field) {
             dt { (field_name(group[0].field)) }
             dd { @for line in group { p { code.verbatim { bdi { (line.text) } } } } }
         } }
-        (first_of(shown.len(), settings.len()))
+        (listed.pager(address, "lines"))
     };
-    ui::card("Container settings", &html! {}, &content)
+    listed.anchored(&ui::card("Container settings", &html! {}, &content))
 }
 
-fn annotations_card(annotations: &[(&str, &str)]) -> Markup {
+fn annotations_card(paging: &Paging, address: &str, annotations: &[(&str, &str)]) -> Markup {
+    let listed = paging.of_list("Annotations").find_in_fixed(annotations);
     let head = html! { th { "Name" } th { "Value" } };
-    let rows = html! { @for (name, value) in annotations.iter().take(LINES_MAX) { tr {
+    let rows = html! { @for (name, value) in listed.rows(annotations) { tr {
         td.wrap { code { bdi { (name) } } }
         td.wrap { bdi { (value) } }
     } } };
     let content = html! {
         (ui::flowing_table("Annotations", &head, &rows))
-        (first_of(LINES_MAX, annotations.len()))
+        (listed.pager(address, "annotations"))
     };
-    ui::card("Annotations", &html! {}, &content)
+    listed.anchored(&ui::card("Annotations", &html! {}, &content))
 }
 
 /// The tab with the manifest.
@@ -92,13 +95,14 @@ pub(super) fn manifest_tab(document: &Value) -> Markup {
         return ui::empty(Icon::File, "The manifest cannot be shown", &html! {});
     }
     // Indented, a hostile document could become a hundred times as long, so it is measured before and after.
-    if document.to_string().len() <= RAW_MAX
-        && let Ok(text) = serde_json::to_string_pretty(document)
-        && text.len() <= RAW_MAX
+    let mut text = document.to_string();
+    if text.len() <= RAW_MAX
+        && let Ok(indented) = serde_json::to_string_pretty(document)
+        && indented.len() <= RAW_MAX
     {
-        return html! { pre.file-text { code { (text) } } };
+        text = indented;
     }
-    ui::empty(Icon::File, "The manifest is too long for this page", &html! {})
+    html! { pre.file-text { code.verbatim { (text) } } }
 }
 
 /// The name of a field for people. A long one ends with an ellipsis, because a table may repeat it in every row.

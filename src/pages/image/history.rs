@@ -1,5 +1,7 @@
 //! The images that a tag has pointed at, and the page of a deleted tag.
 
+use std::cmp::Reverse;
+
 use flotilla_raft::{Tag, TagVersion};
 use flotilla_storage::Digest;
 use maud::{Markup, html};
@@ -10,10 +12,11 @@ use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
 use crate::pages::actions::PageAction;
 use crate::pages::addresses;
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Heading, Icon, Tone};
 
-/// How many versions of a tag are shown.
-const VERSIONS_MAX: usize = 20;
+/// How many versions of a tag are read.
+const VERSIONS_MAX: usize = 10_000;
 
 /// The tab with the history of the tag, and the form that compares it with another.
 pub(super) async fn tab(named: &RequestedImage<'_>, image: Digest) -> Result<Markup, HttpError> {
@@ -61,11 +64,12 @@ pub(super) async fn of_deleted_tag(named: &RequestedImage<'_>) -> Result<Option<
 fn versions(named: &RequestedImage<'_>, tag: &Tag, history: &[(u64, TagVersion)]) -> Markup {
     let current = history.first().and_then(|(_, version)| version.digest);
     let head = html! { th { "Image" } th { "Changed" } (ui::buttons_heading()) };
-    let rows = html! { @for (number, (revision, version)) in history.iter().enumerate() { tr {
+    let page = Paging::of(named.request).find(history, |(revision, _)| Reverse(*revision));
+    let rows = html! { @for (revision, version) in page.rows(history) { tr {
         td { @match version.digest {
             Some(digest) => {
                 a href=(addresses::of_image(named.repository, digest)) { (ui::short(&digest.to_string())) }
-                @if number == 0 { " " (ui::badge(Tone::Info, None, "Current")) }
+                @if history.first().is_some_and(|(newest, _)| newest == revision) { " " (ui::badge(Tone::Info, None, "Current")) }
             }
             None => { span.muted { "Deleted" } }
         } }
@@ -80,8 +84,9 @@ fn versions(named: &RequestedImage<'_>, tag: &Tag, history: &[(u64, TagVersion)]
     } } };
     let content = html! {
         (ui::flowing_table("Versions of the tag", &head, &rows))
+        (page.pager(&format!("{}&tab=history", addresses::of_image(named.repository, tag)), "versions"))
         @if history.len() == VERSIONS_MAX {
-            small { "These are the newest " (VERSIONS_MAX) " versions. The command below lists all." }
+            small { "These are the newest " (ui::number(VERSIONS_MAX as u64)) " versions. The command below lists all." }
         }
     };
     let previous = history.iter().find(|(_, version)| other_than(current, version).is_some());

@@ -1,38 +1,32 @@
 //! The platforms of an index, and the layers of an image.
 
 use bytesize::ByteSize;
-use flotilla_storage::StorageError;
+use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
-use super::stored::Image;
-use super::{ImagePage, LINES_MAX, first_of};
+use super::tabs::ImageTab;
+use super::{ImagePage, LINES_MAX};
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
 use crate::pages::addresses;
-use crate::pages::ui::{self, Icon, limited};
+use crate::pages::paging::Paging;
+use crate::pages::ui::{self, Icon};
 use crate::registry::image::Descriptor;
 use crate::trust::inspection::{ImageSummary, platform_name};
-
-/// How many entries of an index are shown.
-const ENTRIES_MAX: usize = 20;
 
 /// The tab with the layers and the platforms.
 pub(super) async fn tab(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
     let has_layers = !page.shown().manifest.layers.is_empty();
     let has_entries = !page.image.manifest.manifests.is_empty();
-    let may_audit = page.named.client.may(Permission::Audit, None);
-    let nodes = if has_layers && may_audit { Some(read_nodes(page).await?) } else { None };
-    let sizes = if has_entries { read_sizes(page).await? } else { Vec::new() };
     Ok(html! {
-        @if has_layers { (layers(page.shown(), nodes.as_deref())) }
-        @if has_entries { (platforms(page, &sizes)) }
+        @if has_layers { (layers(page).await?) }
+        @if has_entries { (platforms(page).await?) }
         @if !has_layers && !has_entries { (ui::empty(Icon::Image, "No layers to show", &html! {})) }
     })
 }
 
-/// The sizes of the first entries of an index, as they are shown.
-async fn read_sizes(page: &ImagePage<'_>) -> Result<Vec<String>, HttpError> {
-    let digests = Vec::from_iter(page.image.manifest.manifests.iter().take(ENTRIES_MAX).map(|entry| entry.digest));
+/// The sizes of some entries of an index, as they are shown.
+async fn read_sizes(page: &ImagePage<'_>, digests: Vec<Digest>) -> Result<Vec<String>, HttpError> {
     let repository = page.named.repository.clone();
     blocking_http(move || {
         let mut sizes = Vec::new();
@@ -49,9 +43,8 @@ async fn read_sizes(page: &ImagePage<'_>) -> Result<Vec<String>, HttpError> {
     .await
 }
 
-/// For each of the first layers, the nodes that should store it.
-async fn read_nodes(page: &ImagePage<'_>) -> Result<Vec<String>, HttpError> {
-    let digests = Vec::from_iter(page.shown().manifest.layers.iter().take(LINES_MAX).map(|layer| layer.digest));
+/// For each of some layers, the nodes that should store it.
+async fn read_nodes(page: &ImagePage<'_>, digests: Vec<Digest>) -> Result<Vec<String>, HttpError> {
     let blobs = page.named.node.blobs.clone();
     let repository = page.named.repository.clone();
     blocking_http(move || {
@@ -70,31 +63,45 @@ async fn read_nodes(page: &ImagePage<'_>) -> Result<Vec<String>, HttpError> {
 }
 
 /// The layers, each with the command that created it and, for auditors, its nodes.
-fn layers(image: &Image, nodes: Option<&[String]>) -> Markup {
-    let has_commands = image.layers().any(|(_, command)| !command.is_empty());
+async fn layers(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
+    let image = page.shown();
+    let all = Vec::from_iter(image.layers());
+    let listed = Paging::of(page.named.request).of_list("Layers").with_rows(LINES_MAX).find_in_fixed(&all);
+    let shown = listed.rows(&all);
+    let mut nodes = None;
+    if page.named.client.may(Permission::Audit, None) {
+        nodes = Some(read_nodes(page, shown.iter().map(|(layer, _)| layer.digest).collect()).await?);
+    }
+    let has_commands = all.iter().any(|(_, command)| !command.is_empty());
     let head = html! {
         @if has_commands { th { @if image.config["history"].is_array() { "Created by" } @else { "File" } } }
         th { "Digest" }
         th.number { "Size" }
         @if nodes.is_some() { th.minor { "Nodes" } }
     };
-    let rows = html! { @for (number, (layer, command)) in image.layers().take(LINES_MAX).enumerate() { tr {
-        @if has_commands { td.wrap { code { bdi { (limited(command)) } } } }
+    let rows = html! { @for (number, (layer, command)) in shown.iter().enumerate() { tr {
+        @if has_commands { td.wrap { (ui::long_text(command, |text| html! { code { bdi { (text) } } })) } }
         td { (ui::short(&layer.digest.to_string())) }
         td.number { (ByteSize(layer.size)) }
-        @if let Some(names) = nodes.and_then(|nodes| nodes.get(number)) { td.wrap.minor { (names) } }
+        @if let Some(names) = nodes.as_ref().and_then(|nodes| nodes.get(number)) { td.wrap.minor { (names) } }
     } } };
     let content = html! {
         (ui::flowing_table("Layers", &head, &rows))
-        (first_of(LINES_MAX, image.manifest.layers.len()))
+        (listed.pager(&ImageTab::Layers.address(page), "layers"))
     };
-    ui::card("Layers", &html! {}, &content)
+    Ok(listed.anchored(&ui::card("Layers", &html! {}, &content)))
 }
 
-fn platforms(page: &ImagePage<'_>, sizes: &[String]) -> Markup {
+/// The entries of an index, with its attestations last.
+async fn platforms(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
     let entries = &page.image.manifest.manifests;
+    let mut all = Vec::from_iter(entries);
+    all.sort_by_key(|entry| entry.is_attestation());
+    let listed = Paging::of(page.named.request).of_list("Platforms").find_in_fixed(&all);
+    let shown = listed.rows(&all);
+    let sizes = read_sizes(page, shown.iter().map(|entry| entry.digest).collect()).await?;
     let head = html! { th { "Platform" } th { "Digest" } th.number { "Size" } };
-    let rows = html! { @for (entry, size) in entries.iter().zip(sizes) { tr {
+    let rows = html! { @for (entry, size) in shown.iter().zip(sizes) { tr {
         td.name {
             a href=(addresses::of_image(page.named.repository, entry.digest)) { bdi { (entry_name(entries, entry)) } }
         }
@@ -103,9 +110,9 @@ fn platforms(page: &ImagePage<'_>, sizes: &[String]) -> Markup {
     } } };
     let content = html! {
         (ui::flowing_table("Platforms", &head, &rows))
-        (first_of(sizes.len(), entries.len()))
+        (listed.pager(&ImageTab::Layers.address(page), "entries"))
     };
-    ui::card("Platforms", &html! {}, &content)
+    Ok(listed.anchored(&ui::card("Platforms", &html! {}, &content)))
 }
 
 /// What one of the `entries` of an index is.

@@ -12,6 +12,7 @@ mod reports;
 mod stored;
 mod summary;
 mod tabs;
+mod tags;
 
 use actix_web::{HttpRequest, HttpResponse};
 use flotilla_raft::Tag;
@@ -20,7 +21,7 @@ use maud::{Markup, html};
 use super::actions::Offers;
 use super::addresses;
 use super::layout::{Live, Page, Section};
-use super::ui;
+use super::ui::{self, limited};
 use crate::access::Client;
 use crate::admission::workloads::Patience;
 use crate::http::error::HttpError;
@@ -34,8 +35,11 @@ pub(super) use attachments::download;
 use stored::{Image, unknown};
 use tabs::ImageTab;
 
-/// How many lines a table of layers, settings or annotations has.
+/// How many lines a page of layers, settings or annotations has.
 const LINES_MAX: usize = 100;
+
+/// How many tags the heading has. An image with more has a tab for them.
+const HEADING_TAGS_MAX: usize = 10;
 
 /// An image as a request names it, whether it exists or not.
 struct RequestedImage<'a> {
@@ -59,10 +63,12 @@ struct ImagePage<'a> {
     /// The image below an index for a single platform.
     only_platform: Option<Image>,
     inspection: Inspection,
+    /// Whether an index lists it.
+    is_part: bool,
     /// The namespaces in which it runs, if the client may know them.
     namespaces: Vec<String>,
-    /// The name with which it is pulled, including the host.
-    full_name: String,
+    /// The name of its repository, including the host.
+    full_repository: String,
 }
 
 /// An image by a tag or a digest, or its comparison with another one if the query has `with`. If that is empty, the
@@ -101,12 +107,13 @@ pub(super) async fn show(
     let page = ImagePage::read(&named, image, tab).await?;
     let below = match tab {
         ImageTab::Overview => overview::tab(&page).await?,
+        ImageTab::Tags => tags::tab(&page).await?,
         ImageTab::Values => chart::values(&page).await?,
         ImageTab::Findings => reports::findings_tab(&page),
         ImageTab::Packages => reports::packages_tab(&page),
         ImageTab::Layers => layers::tab(&page).await?,
-        ImageTab::Configuration => configuration::tab(&page),
-        ImageTab::Attachments => attachments::tab(&page.inspection, named.now_ms),
+        ImageTab::Configuration => configuration::tab(&page, &tab.address(&page)),
+        ImageTab::Attachments => attachments::tab(&page),
         ImageTab::History => history::tab(&named, page.image.digest).await?,
         ImageTab::Manifest => configuration::manifest_tab(&page.image.document),
     };
@@ -123,10 +130,8 @@ pub(super) async fn show(
 impl RequestedImage<'_> {
     /// The repository with the tag, or with the beginning of the digest.
     fn title(&self) -> String {
-        match self.reference.split_once(':') {
-            Some((algorithm, digits)) => format!("{}@{algorithm}:{digits:.12}", self.repository),
-            None => format!("{}:{}", self.repository, self.reference),
-        }
+        let separator = if self.tag.is_some() { ':' } else { '@' };
+        format!("{}{separator}{}", self.repository, ui::short_reference(self.reference))
     }
 
     /// A command of `flotilla` for this registry, with what it does.
@@ -153,15 +158,11 @@ impl<'a> ImagePage<'a> {
             let mut inspection = examiner.inspect(&repository, tag.as_ref(), digest, Wanted::Newest, &rows)?;
             let versions = repository.images().versions_in_pods(digest)?;
             users.add_to(&mut inspection, &versions);
-            Ok((inspection, users.namespaces(&versions)))
+            Ok((inspection, repository.images().is_listed(&digest)?, users.namespaces(&versions)))
         });
-        let (inspection, namespaces) = examined.await?;
-        let host = addresses::host(named.request).await?;
-        let full_name = match &named.tag {
-            Some(tag) => format!("{host}/{}:{tag}", named.repository),
-            None => format!("{host}/{}@{digest}", named.repository),
-        };
-        Ok(Self { named, image, only_platform, inspection, namespaces, full_name })
+        let (inspection, is_part, namespaces) = examined.await?;
+        let full_repository = format!("{}/{}", addresses::host(named.request).await?, named.repository);
+        Ok(Self { named, image, only_platform, inspection, is_part, namespaces, full_repository })
     }
 
     /// The image whose layers and settings are shown.
@@ -180,9 +181,19 @@ impl<'a> ImagePage<'a> {
     }
 }
 
-/// Says that a list has been cut, if it has more than `shown` entries.
-fn first_of(shown: usize, all: usize) -> Markup {
-    html! { @if all > shown { small { "These are the first " (shown) " of " (ui::number(all as u64)) "." } } }
+/// What the [`filter_form`] of a list has sent.
+fn filter_text(request: &HttpRequest, list: &str) -> String {
+    limited(query(request, list).unwrap_or_default().trim()).to_owned()
+}
+
+/// A form that filters a list. `list` is its name, and that of the parameter.
+fn filter_form(page: &ImagePage<'_>, list: &str, hint: &str, text: &str) -> Markup {
+    let label = format!("Filter the {list}");
+    html! { form.filters method="get" action=(addresses::of_repository(page.named.repository)) role="search" aria-label=(label) {
+        input type="hidden" name="image" value=(page.named.reference);
+        input type="search" name=(list) value=(text) placeholder=(hint) aria-label=(hint);
+        button { "Filter" }
+    } }
 }
 
 /// Folds the commands that do the same as a page.

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::reports;
-use super::{ImagePage, chart, first_of, folded_commands};
+use super::{ImagePage, chart, folded_commands};
 use crate::admission::explain::{AskedPod, Explanation};
 use crate::documents::access::Permission;
 use crate::http::error::HttpError;
@@ -38,7 +38,7 @@ pub(super) async fn tab(page: &ImagePage<'_>) -> Result<Markup, HttpError> {
         return Ok(html! {
             div.with-aside {
                 div.stack { (reports::worst_findings(page)) (readme) }
-                div.stack { (details) (origin) }
+                div.stack.before-long { (details) (origin) }
             }
             (commands(page))
         });
@@ -149,7 +149,7 @@ async fn admission(page: &ImagePage<'_>) -> Result<Option<Markup>, HttpError> {
     if !page.is_container() || named.client.is_stranger() {
         return Ok(None);
     }
-    let namespaces = &page.namespaces[..page.namespaces.len().min(NAMESPACES_MAX)];
+    let (namespaces, others) = page.namespaces.split_at(page.namespaces.len().min(NAMESPACES_MAX));
     let explanations = join_all(namespaces.iter().map(|namespace| explain(page, namespace))).await;
     let wanted = query(named.request, "namespace").map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
     let answer = match &wanted {
@@ -169,7 +169,10 @@ async fn admission(page: &ImagePage<'_>) -> Result<Option<Markup>, HttpError> {
                 }
             }
         }
-        (first_of(NAMESPACES_MAX, page.namespaces.len()))
+        @if !others.is_empty() {
+            @let links = html! { div.row { @for other in others { a href={ (address) "&namespace=" (in_query(other)) } { (other) } } } };
+            (ui::more(&html! { "It runs in " (ui::counted(others.len() as u64, "other namespace", "other namespaces")) "." }, &links))
+        }
         form.filters method="get" action=(of_repository(named.repository)) {
             input type="hidden" name="image" value=(named.reference);
             label { "Namespace" input name="namespace" value=[&wanted] autocapitalize="none" required; }

@@ -3,18 +3,19 @@
 use actix_web::HttpRequest;
 use maud::{Markup, html};
 
-use super::ImagePage;
 use super::tabs::ImageTab;
-use crate::http::request::query;
-use crate::pages::addresses;
+use super::{ImagePage, filter_form, filter_text};
+use crate::pages::addresses::{self, in_query};
+use crate::pages::paging::{ListPage, Paging};
 use crate::pages::ui::{self, Icon, Tone, capitalized, limited};
-use crate::trust::inspection::{Inspection, WantedRows};
+use crate::trust::inspection::{Inspection, ListedFinding, ListedPackage, WantedRows};
 
 /// How many findings the overview has.
 const WORST_MAX: usize = 5;
 
-/// How many rows a tab has.
-const ROWS_MAX: usize = 1000;
+/// How many rows a tab has on one page, and on all pages.
+const PAGE_ROWS: usize = 500;
+const ROWS_MAX: usize = 10_000;
 
 /// The rows of the reports that a tab shows.
 pub(super) fn wanted_rows(request: &HttpRequest, tab: ImageTab) -> WantedRows {
@@ -26,10 +27,6 @@ pub(super) fn wanted_rows(request: &HttpRequest, tab: ImageTab) -> WantedRows {
         ImageTab::Packages => WantedRows { findings: None, packages: Some(packages), limit: ROWS_MAX },
         _ => WantedRows::default(),
     }
-}
-
-fn filter_text(request: &HttpRequest, list: &str) -> String {
-    limited(query(request, list).unwrap_or_default().trim()).to_owned()
 }
 
 /// Whether signers of this registry vouch for the rows of a list.
@@ -81,23 +78,27 @@ pub(super) fn worst_findings(page: &ImagePage<'_>) -> Markup {
         @if inspection.has_more_findings { a.button href=(ImageTab::Findings.address(page)) { "All findings" } }
     };
     let title = if inspection.has_more_findings { "Worst findings" } else { "Findings" };
-    ui::card(title, &beside, &findings_table(inspection))
+    ui::card(title, &beside, &findings_table(inspection, &inspection.findings))
 }
 
 /// The tab with the findings.
 pub(super) fn findings_tab(page: &ImagePage<'_>) -> Markup {
     let inspection = &page.inspection;
     let text = filter_text(page.named.request, "findings");
+    let listed = Paging::of(page.named.request)
+        .with_rows(PAGE_ROWS)
+        .find(&inspection.findings, |one| (!one.is_verified, one.severity, one.id.clone(), one.package.clone()));
     let advice = if text.is_empty() { "The current scans list none." } else { "None matches this filter." };
     html! {
         (incomplete(inspection.findings_gap.as_deref()))
         @if !inspection.unscanned.is_empty() {
             (ui::note(Tone::Warning, html! { "There is no complete scan of " bdi { (inspection.unscanned.join(", ")) } "." }))
         }
-        (filter(page, "findings", "CVE, package or severity", &text))
+        (filter_form(page, "findings", "CVE, package or severity", &text))
         @if !inspection.findings.is_empty() {
             small { (signed_findings(inspection).sentence()) }
-            (findings_table(inspection))
+            (findings_table(inspection, listed.rows(&inspection.findings)))
+            (pager(page, &listed, "findings", &text))
         } @else if inspection.unscanned.is_empty() {
             (ui::empty(Icon::Search, "No findings to show", &html! { p { (advice) } }))
         }
@@ -105,17 +106,22 @@ pub(super) fn findings_tab(page: &ImagePage<'_>) -> Markup {
     }
 }
 
-fn findings_table(inspection: &Inspection) -> Markup {
+fn findings_table(inspection: &Inspection, shown: &[ListedFinding]) -> Markup {
     let signed = signed_findings(inspection);
     let head = html! { th { "Vulnerability" } th { "Severity" } th { "Package" } th { "Fixed in" } };
-    let rows = html! { @for one in &inspection.findings { tr {
+    let rows = html! { @for one in shown { tr {
         td.name {
             (ui::advisory(&one.id))
             (signed.badge(one.is_verified))
             @if !one.aliases.is_empty() { small { bdi { (limited(&one.aliases)) } } }
         }
         td { (ui::severity(one.severity, capitalized(&one.severity.to_string()))) }
-        td.wrap { bdi { (limited(&one.package)) } " " bdi.muted { (limited(&one.version)) } }
+        td.wrap {
+            bdi { (limited(&one.package)) } " " bdi.muted { (limited(&one.version)) }
+            @if !one.platforms.is_empty() {
+                small { "Listed for " bdi { (one.platforms.join(", ")) } }
+            }
+        }
         @if one.fixed.is_empty() {
             td.nowrap.muted { "No known fix" }
         } @else {
@@ -129,14 +135,18 @@ fn findings_table(inspection: &Inspection) -> Markup {
 pub(super) fn packages_tab(page: &ImagePage<'_>) -> Markup {
     let inspection = &page.inspection;
     let text = filter_text(page.named.request, "packages");
+    let listed = Paging::of(page.named.request)
+        .with_rows(PAGE_ROWS)
+        .find(&inspection.packages, |one| (!one.is_verified, one.name.clone()));
     let has_list = inspection.attachments.iter().any(|one| one.packages.is_some());
     let advice =
         if has_list { "No report lists such a package." } else { "They are unknown, because there is no SBOM." };
     html! {
         (incomplete(inspection.packages_gap.as_deref()))
-        (filter(page, "packages", "Name of a package", &text))
+        (filter_form(page, "packages", "Name of a package", &text))
         @if !inspection.packages.is_empty() {
-            (packages_table(inspection))
+            (packages_table(inspection, listed.rows(&inspection.packages)))
+            (pager(page, &listed, "packages", &text))
         } @else if inspection.packages_gap.is_none() {
             (ui::empty(Icon::Search, "No packages to show", &html! { p { (advice) } }))
         }
@@ -144,10 +154,10 @@ pub(super) fn packages_tab(page: &ImagePage<'_>) -> Markup {
     }
 }
 
-fn packages_table(inspection: &Inspection) -> Markup {
+fn packages_table(inspection: &Inspection, shown: &[ListedPackage]) -> Markup {
     let signed = SignedRows::of(inspection.packages.iter().map(|one| one.is_verified));
     let head = html! { th { "Package" } th { "Version" } th.minor { "Type" } };
-    let rows = html! { @for one in &inspection.packages { tr {
+    let rows = html! { @for one in shown { tr {
         td.wrap { bdi { (limited(&one.name)) } (signed.badge(one.is_verified)) }
         td.wrap { bdi { (limited(&one.version)) } }
         td.wrap.minor { bdi { (limited(&one.kind)) } }
@@ -158,14 +168,10 @@ fn packages_table(inspection: &Inspection) -> Markup {
     }
 }
 
-/// A form that filters a list. `list` is its name, and that of the parameter.
-fn filter(page: &ImagePage<'_>, list: &str, hint: &str, text: &str) -> Markup {
-    let label = format!("Filter the {list}");
-    html! { form.filters method="get" action=(addresses::of_repository(page.named.repository)) role="search" aria-label=(label) {
-        input type="hidden" name="image" value=(page.named.reference);
-        input type="search" name=(list) value=(text) placeholder=(hint) aria-label=(hint);
-        button { "Filter" }
-    } }
+/// `list` is the name of the rows, and of the parameter with the `text` of their filter.
+fn pager(page: &ImagePage<'_>, listed: &ListPage, list: &str, text: &str) -> Markup {
+    let image = addresses::of_image(page.named.repository, page.named.reference);
+    listed.pager(&format!("{image}&{list}={}", in_query(text)), list)
 }
 
 fn incomplete(gap: Option<&str>) -> Markup {

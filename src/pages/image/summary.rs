@@ -4,8 +4,8 @@ use bytesize::ByteSize;
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::ImagePage;
 use super::tabs::ImageTab;
+use super::{HEADING_TAGS_MAX, ImagePage};
 use crate::pages::actions::PageAction;
 use crate::pages::addresses;
 use crate::pages::ui::{self, Heading, Icon, Tone, ago_at, capitalized, limited};
@@ -20,7 +20,9 @@ const PLATFORMS_MAX: usize = 3;
 pub(super) fn of(page: &ImagePage<'_>, tab: ImageTab) -> Result<Markup, StorageError> {
     let oci = &page.named.node.oci;
     let refusal = oci.block_refusal(&page.image.digest)?.or(oci.block_refusal(&page.shown().digest)?);
-    let pull = Artifact::of(&page.image.manifest).pull(&page.full_name, addresses::is_plain(page.named.request));
+    let is_plain = addresses::is_plain(page.named.request);
+    let artifact = Artifact::of(&page.image.manifest);
+    let pull = artifact.pull(&page.full_repository, page.named.tag.as_ref(), &page.image.digest, is_plain);
     // On a phone, only the overview has room for all of this.
     let is_minor = tab != ImageTab::Overview;
     Ok(html! {
@@ -46,9 +48,10 @@ fn heading(page: &ImagePage<'_>) -> Heading {
     let named = page.named;
     let inspection = &page.inspection;
     let badges = html! {
-        @for tag in inspection.tags.iter().filter(|tag| tag.as_str() != named.reference) {
+        @for tag in inspection.tags.iter().take(HEADING_TAGS_MAX).filter(|tag| tag.as_str() != named.reference) {
             (ui::tag(tag, &addresses::of_image(named.repository, tag)))
         }
+        @if inspection.tags.len() > HEADING_TAGS_MAX { small { a href=(ImageTab::Tags.address(page)) { "All tags" } } }
         @if page.is_chart() { (ui::badge(Tone::Neutral, Some(Icon::Chart), "Helm chart")) }
         @if inspection.blocked.is_some() { (ui::badge(Tone::Bad, Some(Icon::Blocked), "Blocked")) }
     };
@@ -75,6 +78,12 @@ fn buttons(page: &ImagePage<'_>) -> Markup {
     }
     if let Some(tag) = &named.tag {
         actions.push(PageAction::DeleteTags { repository: repository.clone(), tags: vec![tag.clone()] });
+    } else if !page.is_part && page.inspection.blocked.is_none() {
+        actions.push(PageAction::DeleteImage {
+            repository: repository.clone(),
+            image: page.image.digest,
+            tags: Vec::new(),
+        });
     }
     html! {
         a.button href={ (addresses::of_image(repository, named.reference)) "&with=" } { "Compare with previous" }
@@ -141,6 +150,8 @@ fn size(inspection: &Inspection) -> Markup {
 
 fn pulls(inspection: &Inspection, now_ms: u64) -> Markup {
     let remark = html! { @match &inspection.last_pulled {
+        // A request before a push, as by cosign, does not count as a pull, but its time is recorded.
+        Some(time) if inspection.pulls == 0 => { "Last requested " (ago_at(now_ms, time)) }
         Some(time) => { "Last pulled " (ago_at(now_ms, time)) }
         None => "No pull is recorded",
     } };

@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use flotilla_raft::named_enum;
 use maud::Markup;
 
-use super::{ImagePage, configuration};
+use super::{HEADING_TAGS_MAX, ImagePage, configuration};
 use crate::http::request::query;
 use crate::pages::addresses;
 use crate::pages::ui::{self, Tab};
@@ -15,6 +15,7 @@ named_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(super) enum ImageTab {
         Overview = "Overview",
+        Tags = "Tags",
         Values = "Values",
         Findings = "Findings",
         Packages = "Packages",
@@ -34,6 +35,9 @@ impl ImageTab {
         }
         if query(request, "packages").is_some() {
             return Self::Packages;
+        }
+        if query(request, "tags").is_some() {
+            return Self::Tags;
         }
         let asked = query(request, "tab").unwrap_or_default();
         Self::ALL.into_iter().find(|tab| tab.name().eq_ignore_ascii_case(&asked)).unwrap_or(Self::Overview)
@@ -58,6 +62,7 @@ impl ImageTab {
         let manifest = &page.image.manifest;
         match self {
             Self::Overview => true,
+            Self::Tags => page.inspection.tags.len() > HEADING_TAGS_MAX,
             Self::Values => page.is_chart(),
             Self::Findings => findings_gap.is_some() || attachments.iter().any(|one| one.role == AttachmentRole::Scan),
             Self::Packages => packages_gap.is_some() || attachments.iter().any(|one| one.packages.is_some()),

@@ -45,7 +45,7 @@ pub(super) async fn tab(node: &Node, request: &HttpRequest) -> Result<Markup, Ht
         th { "Repository" }
         th { "Deleted" }
         th { "Kept until" }
-        th.number.minor { "Size" }
+        th.number { "Size" }
         @if has_buttons { (ui::buttons_heading()) }
     };
     let rows = html! { @for ((name, deletion, bytes), button) in found.iter().zip(&buttons) { tr {
@@ -54,7 +54,7 @@ pub(super) async fn tab(node: &Node, request: &HttpRequest) -> Result<Markup, Ht
         }
         td.wrap data-label="Deleted" { (ui::ago(now_ms, deletion.time_ms)) (ui::by(&client, &deletion.actor)) }
         td data-label="Kept until" { (ui::moment(Duration::from_millis(deletion.kept_until_ms(name, &rules)))) }
-        td.number.minor { (ByteSize(*bytes)) }
+        td.number data-label="Size" { (ByteSize(*bytes)) }
         @if has_buttons { td.buttons { (button) } }
     } } };
     Ok(html! {

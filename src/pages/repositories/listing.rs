@@ -12,19 +12,20 @@ use flotilla_storage::{Digest, StorageError};
 use crate::api::repositories::{SizedRepository, Sort, add_pulls, first_by};
 use crate::cache::Fetcher;
 use crate::http::request::query;
-use crate::pages::addresses::{self, ROWS, SKIPPED_MAX, in_query};
+use crate::pages::addresses::in_query;
+use crate::pages::paging::{ListPage, Paging};
 use crate::pages::repository::RepositoryOrigin;
 use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::limited;
 use crate::registry::image::ShortDigest;
-use crate::registry::view::{Repository, View, is_in_path};
+use crate::registry::view::{Repository, View, is_in_path, parse_path};
 use crate::trust::inspection::{About, Examiner, Inspection, Wanted, WantedRows};
 
-/// The most first path segments that the page offers.
-const FOLDERS_MAX: usize = 300;
+/// With this many first path segments, the page asks for a path instead of offering them.
+pub(super) const FOLDERS_MAX: usize = 300;
 
-/// The most repositories that are sorted by pulls: as many as the pages of the list can show.
-pub(super) const SORTED_BY_PULLS_MAX: usize = SKIPPED_MAX + ROWS;
+/// The most repositories on all pages of the list.
+pub(super) const LISTED_MAX: usize = 100_000;
 
 /// How long the page may read the releases of its rows. Those that it does not get to are read for the next update.
 pub(super) const RELEASES_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -42,6 +43,19 @@ named_enum! {
     }
 }
 
+impl ListOrder {
+    fn key(self, one: &SizedRepository) -> (Reverse<i128>, Reverse<Option<String>>, String) {
+        let amount = match self {
+            Self::Name | Self::Pushed => 0,
+            Self::Pulls => i128::from(one.pulls.unwrap_or(0)),
+            Self::Size => i128::from(one.present_bytes()),
+            Self::Growth => i128::from(one.growth_bytes),
+        };
+        let pushed = if self == Self::Pushed { one.pushed.clone() } else { None };
+        (Reverse(amount), Reverse(pushed), one.repository.clone())
+    }
+}
+
 /// What a request for the list asks for.
 #[derive(Clone)]
 pub(super) struct ListQuery {
@@ -50,12 +64,14 @@ pub(super) struct ListQuery {
     /// Empty for all repositories.
     pub(super) path: String,
     pub(super) order: ListOrder,
-    pub(super) skipped: usize,
+    paging: Paging,
 }
 
 /// A page of the list.
 pub(super) struct RepositoryList {
     pub(super) rows: Vec<RepositoryRow>,
+    pub(super) page: ListPage,
+    /// How many repositories match, including those beyond [`LISTED_MAX`].
     pub(super) total: u64,
     /// The first path segments, each with its number of repositories.
     pub(super) folders: BTreeMap<String, u64>,
@@ -90,9 +106,9 @@ impl ListQuery {
         let sort = query(request, "sort").unwrap_or_default();
         Self {
             search: query(request, "search").unwrap_or_default().trim().to_lowercase(),
-            path: limited(query(request, "path").unwrap_or_default().trim_matches('/')).to_owned(),
+            path: parse_path(limited(&query(request, "path").unwrap_or_default())),
             order: ListOrder::ALL.into_iter().find(|order| sort == order.name()).unwrap_or(ListOrder::Name),
-            skipped: addresses::skipped(request),
+            paging: Paging::of(request),
         }
     }
 
@@ -117,7 +133,8 @@ impl ListQuery {
             (found, is_complete) = view.manifests_beginning(&self.path, &digest)?;
             manifests.extend(found.into_iter().map(|(repository, manifest)| (repository.name().clone(), manifest)));
         }
-        let terms = SearchTerms::of(search.split('@').next().unwrap_or_default());
+        let mut terms = SearchTerms::of(search.split('@').next().unwrap_or_default());
+        terms.keep_known_path(view)?;
         let can_be_name = !search.starts_with("sha256:") && !search.starts_with('@');
         let folders = RefCell::new(BTreeMap::new());
         let is_wanted = |name: &RepositoryName| {
@@ -130,7 +147,10 @@ impl ListQuery {
             }
             manifests.contains_key(name) || described.contains(name)
         };
-        let (found, total) = self.page(view, now_ms, is_wanted)?;
+        let (all, total) = self.sorted(view, now_ms, is_wanted)?;
+        let page = self.paging.find(&all, |one| self.order.key(one));
+        let mut found = page.rows(&all).to_vec();
+        add_pulls(view, &mut found, now_ms)?;
         let mut folders = folders.into_inner();
         count_namesakes(&mut folders, view)?;
 
@@ -146,11 +166,11 @@ impl ListQuery {
                 manifest: manifests.get(repository.name()).copied(),
             });
         }
-        Ok(RepositoryList { rows, total, folders, is_partial: !is_complete })
+        Ok(RepositoryList { rows, page, total, folders, is_partial: !is_complete })
     }
 
-    /// The wanted repositories on the page, and the number of those on all pages.
-    fn page(
+    /// The first [`LISTED_MAX`] wanted repositories, and the number of all.
+    fn sorted(
         &self,
         view: &View,
         now_ms: u64,
@@ -162,20 +182,14 @@ impl ListQuery {
             ListOrder::Size => Sort::Size,
             ListOrder::Growth => Sort::Growth,
         };
-        // Pulls are not stored with the sizes, so they are read for every repository that any page can show.
-        let by_pulls = self.order == ListOrder::Pulls;
-        let limit = if by_pulls { SORTED_BY_PULLS_MAX } else { self.skipped + ROWS };
         let sizes = |after: Option<&RepositoryName>, count| view.repository_sizes(after, count);
-        let (mut found, total) = first_by(sizes, now_ms, None, limit, is_wanted, sort)?;
-        if by_pulls {
+        let (mut found, total) = first_by(sizes, now_ms, None, LISTED_MAX, is_wanted, sort)?;
+        // Pulls are not stored with the sizes, so they take a read for each repository.
+        if self.order == ListOrder::Pulls {
             add_pulls(view, &mut found, now_ms)?;
-            found.sort_by_key(|one| Reverse(one.pulls));
         }
-        let mut page = Vec::from_iter(found.into_iter().skip(self.skipped).take(ROWS));
-        if !by_pulls {
-            add_pulls(view, &mut page, now_ms)?;
-        }
-        Ok((page, total))
+        found.sort_by_cached_key(|one| self.order.key(one));
+        Ok((found, total))
     }
 }
 

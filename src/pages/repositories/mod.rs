@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::registry::view::View;
 use crate::trust::inspection::index::SearchScope;
 use crate::values::escape;
-use listing::{ListOrder, ListQuery, RELEASES_TIMEOUT, SORTED_BY_PULLS_MAX};
+use listing::{LISTED_MAX, ListOrder, ListQuery, RELEASES_TIMEOUT};
 
 /// The image that a new user is invited to copy.
 const FIRST: &str = "library/alpine";
@@ -95,11 +95,17 @@ async fn current(
     let fetcher = node.fetcher.clone();
     let mut described = (HashSet::new(), true);
     if !asked.search.is_empty() {
-        let terms = SearchTerms::of(&asked.search);
+        let mut terms = SearchTerms::of(&asked.search);
+        let seen = view.clone();
         let scope = SearchScope { freshness, path: asked.path.clone(), in_use: None, is_only_running: false };
         let wait = Patience::Page.for_index();
-        described =
-            node.index.search(&view, scope, wait, move |searcher| Ok(names::described(searcher, &terms)?)).await?;
+        described = node
+            .index
+            .search(&view, scope, wait, move |searcher| {
+                terms.keep_known_path(&seen)?;
+                Ok(names::described(searcher, &terms)?)
+            })
+            .await?;
     }
     let read = node.inspector.examine(&view, RELEASES_TIMEOUT, move |examiner| {
         Ok(wanted.read(examiner, &seen, &fetcher, described, now_ms)?)
@@ -113,22 +119,25 @@ async fn current(
         @if list.is_partial {
             (ui::note(Tone::Warning, "Not all descriptions and digests could be searched."))
         }
-        @if asked.order == ListOrder::Pulls && list.total > SORTED_BY_PULLS_MAX as u64 { (not_all_sorted()) }
-        @if list.rows.is_empty() { (nothing_found(asked, list.total)) } @else { (table::rows(asked, &list.rows, now_ms)) }
-        @if list.total > 0 { (table::pager(asked, &list)) }
+        @if list.total > LISTED_MAX as u64 { (not_all_listed(asked.order)) }
+        @if list.total == 0 {
+            (nothing_found(asked))
+        } @else {
+            (table::rows(asked, &list.rows, now_ms))
+            (list.page.footer(&asked.address(asked.order), "repository", "repositories"))
+        }
     })
 }
 
-fn not_all_sorted() -> Markup {
-    let count = ui::number(SORTED_BY_PULLS_MAX as u64);
-    let sentence = format!("Only the {count} most recently pushed repositories are sorted by pulls.");
-    ui::note(Tone::Warning, html! { (sentence) " Filter the list to include others." })
+fn not_all_listed(order: ListOrder) -> Markup {
+    let count = ui::number(LISTED_MAX as u64);
+    let which =
+        if order == ListOrder::Pulls { format!("{count} most recently pushed") } else { format!("first {count}") };
+    ui::note(Tone::Warning, format!("Only the {which} repositories are listed. Filter the list to include others."))
 }
 
-fn nothing_found(asked: &ListQuery, total: u64) -> Markup {
-    let title = if total > 0 {
-        "There are no more repositories".to_owned()
-    } else if asked.search.is_empty() {
+fn nothing_found(asked: &ListQuery) -> Markup {
+    let title = if asked.search.is_empty() {
         format!("There are no repositories in “{}”", asked.path)
     } else {
         format!("No repository has “{}” in its name, description or digests", ui::limited(&asked.search))

@@ -3,7 +3,7 @@
 use bytesize::ByteSize;
 use maud::{Markup, html};
 
-use super::listing::{ListOrder, ListQuery, RepositoryList, RepositoryRow, RowRelease};
+use super::listing::{FOLDERS_MAX, ListOrder, ListQuery, RepositoryList, RepositoryRow, RowRelease};
 use crate::pages::addresses::{self, of_image};
 use crate::pages::repository::kind_badge;
 use crate::pages::ui::{self, Icon, Tone, limited};
@@ -14,7 +14,9 @@ pub(super) fn form(asked: &ListQuery, list: &RepositoryList) -> Markup {
     html! { form.filters method="get" action="/" role="search" aria-label="Repositories" {
         input type="search" name="search" value=(asked.search) placeholder="Filter by name, description or digest"
             aria-label="Filter the repositories";
-        @if is_other_path || !list.folders.is_empty() {
+        @if list.folders.len() == FOLDERS_MAX {
+            input type="text" name="path" value=(asked.path) placeholder="All paths" aria-label="Path" autocapitalize="none";
+        } @else if is_other_path || !list.folders.is_empty() {
             select.paths name="path" aria-label="Path" {
                 option value="" { "All paths" }
                 @if is_other_path { option value=(asked.path) selected { (asked.path) } }
@@ -52,14 +54,14 @@ pub(super) fn rows(asked: &ListQuery, rows: &[RepositoryRow], now_ms: u64) -> Ma
         th { "Signature" }
         th { "Findings" }
         th.number aria-sort=[sorted(ListOrder::Pulls)] title="In the last 30 days" { (link(ListOrder::Pulls, "Pulls")) }
-        th.number.minor aria-sort=[sorted(ListOrder::Size)] { (link(ListOrder::Size, "Size")) }
+        th.number aria-sort=[sorted(ListOrder::Size)] { (link(ListOrder::Size, "Size")) }
         th.number aria-sort=[sorted(ListOrder::Pushed)] { (link(ListOrder::Pushed, "Last push")) }
     };
     let rows = html! { @for row in rows { tr {
         td.name { (name(row)) }
         (release_cells(row))
         td.number data-label="Pulls" { @if let Some(pulls) = row.sized.pulls { (ui::number(pulls)) } @else { "–" } }
-        td.number.minor {
+        td.number data-label="Size" {
             (ByteSize(row.sized.bytes))
             @if asked.order == ListOrder::Growth { (growth(row.sized.growth_bytes)) }
         }
@@ -108,17 +110,4 @@ fn release_cells(row: &RepositoryRow) -> Markup {
 fn growth(bytes: i64) -> Markup {
     let sign = if bytes < 0 { "−" } else { "+" };
     html! { @if bytes != 0 { div { small { (sign) (ByteSize(bytes.unsigned_abs())) " since yesterday" } } } }
-}
-
-/// Which rows are shown, and the links to the other pages.
-pub(super) fn pager(asked: &ListQuery, list: &RepositoryList) -> Markup {
-    let shown = list.rows.len() as u64;
-    let skipped = asked.skipped as u64;
-    let summary = html! {
-        @if (1..list.total).contains(&shown) { (ui::number(skipped + 1)) " to " (ui::number(skipped + shown)) " of " }
-        (ui::counted(list.total, "repository", "repositories"))
-    };
-    let address = format!("{}&skip=", asked.address(asked.order));
-    let (previous, next) = addresses::neighbours(&address, asked.skipped, skipped + shown < list.total);
-    ui::pager(summary, previous, next)
 }

@@ -1,4 +1,6 @@
-//! The list of the images in a repository, each with its tags.
+//! The list of the images in a repository, each with its tags, or of those without a tag.
+
+use std::cmp::Reverse;
 
 use actix_web::HttpRequest;
 use bytesize::ByteSize;
@@ -9,11 +11,15 @@ use maud::{Markup, html};
 use crate::access::Client;
 use crate::http::request::query;
 use crate::pages::actions::{Offers, PageAction};
-use crate::pages::addresses::{self, ROWS, in_query};
+use crate::pages::addresses::{self, in_query};
+use crate::pages::paging::{ListPage, Paging};
 use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Icon, Tone, limited};
+use crate::registry::image::Artifact;
 use crate::registry::view::Repository;
-use crate::trust::inspection::{Assurance, Examiner, Fact, ImageWithTags, Inspection, Topic, Wanted, WantedRows};
+use crate::trust::inspection::{
+    Assurance, Examiner, Fact, ImageWithTags, ImagesByTags, Inspection, Topic, Wanted, WantedRows,
+};
 
 /// How many tags a row shows.
 const ROW_TAGS_MAX: usize = 10;
@@ -21,28 +27,46 @@ const ROW_TAGS_MAX: usize = 10;
 /// How many platforms a row names.
 const ROW_PLATFORMS_MAX: usize = 2;
 
+/// The most images without a tag that are listed.
+const UNTAGGED_MAX: usize = 100_000;
+
+/// Which manifests a tab lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ImageList {
+    Tagged,
+    Untagged,
+    /// What the tags of attachments point at.
+    Attachments,
+}
+
 /// Which images a request asks for.
 #[derive(Clone)]
 pub(super) struct ImageFilter {
     /// A part of a tag; empty for all.
     search: String,
     by_version: bool,
-    skipped: usize,
+    paging: Paging,
 }
 
 /// The images on a page.
 pub(super) struct ImageRows {
+    pub(super) list: ImageList,
     pub(super) rows: Vec<ImageRow>,
-    /// The number of images on all pages.
-    total: usize,
+    page: ListPage,
+    /// False if the repository has more than is read.
+    is_complete: bool,
 }
 
 pub(super) struct ImageRow {
-    /// Its first tags that match the filter; at least one.
+    /// Its first tags that match the filter.
     pub(super) tags: Vec<Tag>,
     /// How many other tags it has.
     other_tags: usize,
+    /// For an image without a tag: the one that it had last.
+    last_tag: Option<Tag>,
     pub(super) image: Inspection,
+    /// Whether an index lists it.
+    is_part: bool,
     /// The manifests by which pods may know it.
     pub(super) in_pods: Vec<Digest>,
 }
@@ -52,75 +76,122 @@ impl ImageFilter {
         Self {
             search: limited(query(request, "search").unwrap_or_default().trim()).to_owned(),
             by_version: query(request, "sort").is_some_and(|order| order == "version"),
-            skipped: addresses::skipped(request),
+            paging: Paging::of(request),
         }
     }
 
-    /// Inspects those of `images` that are on the page.
+    /// Inspects the images of a list that are on the page.
     pub(super) fn read(
         &self,
         examiner: &Examiner,
         repository: &Repository,
-        images: &[ImageWithTags],
+        list: ImageList,
+        tagged: &ImagesByTags,
     ) -> Result<ImageRows, StorageError> {
+        let images = match list {
+            ImageList::Tagged => &tagged.images,
+            ImageList::Attachments => &tagged.attachments,
+            ImageList::Untagged => return self.read_untagged(examiner, repository),
+        };
         let terms = SearchTerms::of(&self.search);
         let is_wanted = |tag: &Tag, image: &Digest| terms.is_tag(repository.name().as_str(), tag.as_str(), image);
         let mut found =
             Vec::from_iter(images.iter().filter(|image| image.tags.iter().any(|tag| is_wanted(tag, &image.digest))));
-        if self.by_version {
+        let page = if self.by_version {
             found.sort_unstable_by_key(|image| image.place_by_version);
-        }
+            self.paging.find(&found, |image| Reverse(image.version()))
+        } else {
+            self.paging.find(&found, |image| (Reverse(image.pushed), image.newest.to_string()))
+        };
         let mut rows = Vec::new();
-        for ImageWithTags { digest, tags, newest, .. } in found.iter().skip(self.skipped).take(ROWS) {
+        for ImageWithTags { digest, tags, newest, .. } in page.rows(&found) {
             let shown = Vec::from_iter(tags.iter().filter(|tag| is_wanted(tag, digest)).take(ROW_TAGS_MAX).cloned());
-            rows.push(ImageRow {
-                other_tags: tags.len() - shown.len(),
-                tags: shown,
-                image: examiner.inspect(repository, Some(newest), *digest, Wanted::Newest, &WantedRows::default())?,
-                in_pods: repository.images().versions_in_pods(*digest)?,
-            });
+            let row = ImageRow::read(examiner, repository, Some(newest), *digest)?;
+            rows.push(ImageRow { other_tags: tags.len() - shown.len(), tags: shown, ..row });
         }
-        Ok(ImageRows { rows, total: found.len() })
+        Ok(ImageRows { list, rows, page, is_complete: tagged.is_complete })
+    }
+
+    fn read_untagged(&self, examiner: &Examiner, repository: &Repository) -> Result<ImageRows, StorageError> {
+        let mut found = repository.untagged_manifests().take(UNTAGGED_MAX).collect::<Result<Vec<_>, _>>()?;
+        found.sort_by_key(|(_, pushed_ms)| Reverse(*pushed_ms));
+        let page = self.paging.find(&found, |(_, pushed_ms)| Reverse(*pushed_ms));
+        let mut rows = Vec::new();
+        for (digest, _) in page.rows(&found) {
+            let row = ImageRow::read(examiner, repository, None, *digest)?;
+            rows.push(ImageRow { last_tag: repository.last_tag(digest)?, ..row });
+        }
+        Ok(ImageRows { list: ImageList::Untagged, rows, page, is_complete: found.len() < UNTAGGED_MAX })
     }
 }
 
-/// The tab with the images, or with the tags of attachments.
+impl ImageRow {
+    /// A row without tags, with the time of the push of `tag`, or else of the image.
+    fn read(
+        examiner: &Examiner,
+        repository: &Repository,
+        tag: Option<&Tag>,
+        digest: Digest,
+    ) -> Result<Self, StorageError> {
+        Ok(Self {
+            tags: Vec::new(),
+            other_tags: 0,
+            last_tag: None,
+            image: examiner.inspect(repository, tag, digest, Wanted::Newest, &WantedRows::default())?,
+            is_part: repository.images().is_listed(&digest)?,
+            in_pods: repository.images().versions_in_pods(digest)?,
+        })
+    }
+}
+
+/// The tab with an [`ImageList`].
 pub(super) struct ImagesTab<'a> {
     pub(super) repository: &'a RepositoryName,
     pub(super) filter: &'a ImageFilter,
-    pub(super) of_attachments: bool,
+    pub(super) found: &'a ImageRows,
     pub(super) client: &'a Client,
     pub(super) offers: &'a Offers,
     pub(super) now_ms: u64,
 }
 
 impl ImagesTab<'_> {
-    pub(super) fn show(&self, found: &ImageRows) -> Markup {
+    pub(super) fn show(&self) -> Markup {
+        let ImageRows { list, rows, page, is_complete } = self.found;
+        let (one, several) = if self.of_attachments() { ("attachment", "attachments") } else { ("image", "images") };
+        let cut_short = if *list == ImageList::Untagged {
+            "This list was cut short: the repository has so many images without a tag that some are missing."
+        } else {
+            "This list was cut short: the repository has so many tags that those at the end of the alphabet are missing."
+        };
         html! {
-            @if found.total > 1 || !self.filter.search.is_empty() { (self.form()) }
-            @if found.rows.is_empty() { (self.nothing(found.total)) } @else { (self.table(&found.rows)) }
-            (self.offers.selection_form(self.repository, !found.rows.is_empty()))
-            @if found.total > 0 { (self.pager(found)) }
+            @if !is_complete { (ui::note(Tone::Warning, cut_short)) }
+            @if *list != ImageList::Untagged && (!rows.is_empty() || !self.filter.search.is_empty()) { (self.form()) }
+            @if rows.is_empty() { (self.nothing()) } @else { (self.table(rows)) }
+            (self.offers.selection_form(self.repository, !rows.is_empty()))
+            @if !rows.is_empty() { (page.footer(&self.address(self.filter.by_version), one, several)) }
         }
+    }
+
+    fn of_attachments(&self) -> bool {
+        self.found.list == ImageList::Attachments
     }
 
     /// The address of the first page in an order.
     fn address(&self, by_version: bool) -> String {
-        let mut address =
-            format!("{}?search={}", addresses::of_repository(self.repository), in_query(&self.filter.search));
-        if self.of_attachments {
-            address.push_str("&attachments=");
+        let own = addresses::of_repository(self.repository);
+        let search = in_query(&self.filter.search);
+        let order = if by_version { "&sort=version" } else { "" };
+        match self.found.list {
+            ImageList::Tagged => format!("{own}?search={search}{order}"),
+            ImageList::Attachments => format!("{own}?search={search}&attachments={order}"),
+            ImageList::Untagged => format!("{own}?untagged"),
         }
-        if by_version {
-            address.push_str("&sort=version");
-        }
-        address
     }
 
     fn form(&self) -> Markup {
         html! { form.filters method="get" action=(addresses::of_repository(self.repository)) role="search" aria-label="Tags" {
             input type="search" name="search" value=(self.filter.search) placeholder="Filter by tag" aria-label="Filter by tag";
-            @if self.of_attachments { input type="hidden" name="attachments" value=""; }
+            @if self.of_attachments() { input type="hidden" name="attachments" value=""; }
             select name="sort" aria-label="Order" {
                 option value="pushed" { "Newest first" }
                 option value="version" selected[self.filter.by_version] { "Highest version first" }
@@ -129,13 +200,16 @@ impl ImagesTab<'_> {
         } }
     }
 
-    fn nothing(&self, total: usize) -> Markup {
+    fn nothing(&self) -> Markup {
         let search = &self.filter.search;
-        if total > 0 {
-            return ui::empty(Icon::Tag, "There are no more tags", &html! {});
+        if self.found.list == ImageList::Untagged {
+            let advice = html! { p { "An image appears here when its last tag moves or is deleted." } };
+            return ui::empty(Icon::Image, "No untagged images", &advice);
         }
         if search.is_empty() {
-            let advice = html! { p { "Images without a tag can still be pulled by their digest." } };
+            let address = format!("{}?untagged", addresses::of_repository(self.repository));
+            let advice =
+                html! { p { a href=(address) { "Images without a tag" } " can still be pulled by their digest." } };
             return ui::empty(Icon::Tag, "No tags", &advice);
         }
         let advice = html! { @if search.parse::<Tag>().is_ok() {
@@ -144,33 +218,31 @@ impl ImagesTab<'_> {
         ui::empty(Icon::Search, format!("No tag contains “{search}”"), &advice)
     }
 
-    fn pager(&self, found: &ImageRows) -> Markup {
-        let skipped = self.filter.skipped;
-        let end = skipped + found.rows.len();
-        let (one, several) = if self.of_attachments { ("attachment", "attachments") } else { ("image", "images") };
-        let summary = html! {
-            @if (1..found.total).contains(&found.rows.len()) {
-                (ui::number(skipped as u64 + 1)) " to " (ui::number(end as u64)) " of "
-            }
-            (ui::counted(found.total as u64, one, several))
-        };
-        let address = format!("{}&skip=", self.address(self.filter.by_version));
-        let (previous, next) = addresses::neighbours(&address, skipped, end < found.total);
-        ui::pager(summary, previous, next)
+    /// Deletes the whole image. If that is cached, blocked or a part of an index, only its tags can be deleted.
+    fn delete_button(&self, row: &ImageRow) -> Markup {
+        let repository = self.repository.clone();
+        let tags = row.tags.clone();
+        let whole =
+            PageAction::DeleteImage { repository: repository.clone(), image: row.image.digest, tags: tags.clone() };
+        if self.offers.allows(&whole) && row.image.blocked.is_none() && !row.is_part {
+            return self.offers.button(&whole);
+        }
+        self.offers.button(&PageAction::DeleteTags { repository, tags })
     }
 
     fn table(&self, rows: &[ImageRow]) -> Markup {
-        let delete = |row: &ImageRow| {
-            self.offers.button(&PageAction::DeleteTags { repository: self.repository.clone(), tags: row.tags.clone() })
-        };
-        let buttons = Vec::from_iter(rows.iter().map(delete));
+        let buttons = Vec::from_iter(rows.iter().map(|row| self.delete_button(row)));
         let has_buttons = buttons.iter().any(|button| !button.0.is_empty());
         let by_version = self.filter.by_version;
         let head = html! {
-            th aria-sort=[by_version.then_some("descending")] {
-                a href=(self.address(true)) title="Sort by version" { "Tags" }
+            @if self.found.list == ImageList::Untagged {
+                th { "Image" }
+            } @else {
+                th aria-sort=[by_version.then_some("descending")] {
+                    a href=(self.address(true)) title="Sort by version" { "Tags" }
+                }
             }
-            @if !self.of_attachments {
+            @if !self.of_attachments() {
                 th { "Signature" }
                 th { "Findings" }
                 th.number title="In the last 30 days" { "Pulls" }
@@ -192,18 +264,23 @@ impl ImagesTab<'_> {
         html! {
             td.name {
                 (self.tags(row))
-                small { (ui::short(&image.digest.to_string())) (platforms(&image.platforms)) }
+                small {
+                    @if let Some(tag) = &row.last_tag { "Last tagged " (tag.as_str()) }
+                    @else if row.tags.is_empty() { "No tag" }
+                    @else { (ui::short(&image.digest.to_string())) }
+                    (self.platforms(image))
+                }
                 @for fact in facts.iter().filter(|fact| fact.topic == Topic::Runs && !fact.brief.is_empty()) {
                     small { bdi { (limited(&fact.brief).replacen("runs:", "Runs:", 1)) } }
                 }
             }
-            @if !self.of_attachments {
+            @if !self.of_attachments() {
                 td.wrap { (ui::signature(image)) }
                 td { (ui::findings(image)) (scan_age(&facts, self.now_ms)) }
                 td.number data-label="Pulls" {
                     (ui::number(image.pulls))
                     @if let Some(time) = &image.last_pulled {
-                        div.minor { small { "Last " (ui::ago_at(self.now_ms, time)) } }
+                        div.minor { small { @if image.pulls > 0 { "Last " } @else { "Requested " } (ui::ago_at(self.now_ms, time)) } }
                     }
                 }
             }
@@ -216,23 +293,34 @@ impl ImagesTab<'_> {
     }
 
     fn tags(&self, row: &ImageRow) -> Markup {
+        let digest = row.image.digest;
         html! { div.row {
-            (self.offers.checkbox(self.repository, row.image.digest, &row.tags))
+            (self.offers.checkbox(self.repository, digest, &row.tags))
             @for tag in &row.tags { (ui::tag(tag.as_str(), &addresses::of_image(self.repository, tag))) }
-            @if row.other_tags > 0 { small { "and " (ui::counted(row.other_tags as u64, "other tag", "other tags")) } }
+            @if row.tags.is_empty() {
+                a href=(addresses::of_image(self.repository, digest)) { (ui::short(&digest.to_string())) }
+                @if row.image.kind != Artifact::Image.kind() { (ui::badge(Tone::Neutral, None, ui::capitalized(&row.image.kind))) }
+            }
+            @if row.other_tags > 0 { small {
+                "and " a href=(addresses::of_tags(self.repository, digest)) {
+                    (ui::counted(row.other_tags as u64, "other tag", "other tags"))
+                }
+            } }
             @if row.image.blocked.is_some() { (ui::badge(Tone::Bad, Some(Icon::Blocked), "Blocked")) }
         } }
     }
-}
 
-/// The first platforms, and how many more there are.
-fn platforms(names: &[String]) -> Markup {
-    let (first, others) = names.split_at(names.len().min(ROW_PLATFORMS_MAX));
-    html! { @if !first.is_empty() {
-        " · "
-        bdi title=(limited(&names.join(", "))) { (limited(&first.join(", "))) }
-        @if !others.is_empty() { " and " (others.len()) " more" }
-    } }
+    /// The first platforms, and a link to the others.
+    fn platforms(&self, image: &Inspection) -> Markup {
+        let (first, others) = image.platforms.split_at(image.platforms.len().min(ROW_PLATFORMS_MAX));
+        html! { @if !first.is_empty() {
+            " · "
+            bdi { (limited(&first.join(", "))) }
+            @if !others.is_empty() {
+                " and " a href={ (addresses::of_image(self.repository, image.digest)) "&tab=layers" } { (others.len()) " more" }
+            }
+        } }
+    }
 }
 
 /// How old the findings are.

@@ -23,14 +23,17 @@ use crate::http::request::client;
 use crate::node::Node;
 use crate::registry::image::Artifact;
 use crate::registry::view::{Repository, View};
-use images::{ImageFilter, ImagesTab};
+use images::{ImageFilter, ImageList, ImagesTab};
 pub(super) use origin::RepositoryOrigin;
-use reading::{RepositoryContents, RepositoryLookup, RepositoryReader, RepositoryTab, RepositoryTabContent};
+use reading::{
+    OfferedImage, RepositoryContents, RepositoryLookup, RepositoryReader, RepositoryTab, RepositoryTabContent,
+};
 
 /// How long the page may read reports. Those that it does not get to are read for the next update.
 const REPORTS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 const IMAGES: &str = "Images";
+const UNTAGGED: &str = "Untagged images";
 const ATTACHMENTS: &str = "Attachment tags";
 const DELETED_TAGS: &str = "Deleted tags";
 const RULES: &str = "Access and rules";
@@ -72,8 +75,8 @@ pub(super) async fn show(
             html! {
                 (parts.heading(&contents))
                 (contents.origin.notice())
-                @if let Some((tag, artifact)) = &contents.offered {
-                    (ui::command(artifact.pull(&format!("{host}/{name}:{tag}"), addresses::is_plain(request))))
+                @if let Some(OfferedImage { tag, digest, artifact }) = &contents.offered {
+                    (ui::command(artifact.pull(&format!("{host}/{name}"), Some(tag), digest, addresses::is_plain(request))))
                 }
                 (parts.tabs(&contents))
                 (parts.tab(&contents, &filter))
@@ -134,15 +137,19 @@ impl RepositoryPage<'_> {
 
     fn tabs(&self, contents: &RepositoryContents) -> Markup {
         let own = addresses::of_repository(self.name);
-        let current = match contents.tab {
-            RepositoryTabContent::Images(_) => IMAGES,
-            RepositoryTabContent::Attachments(_) => ATTACHMENTS,
+        let current = match &contents.tab {
+            RepositoryTabContent::Images(found) => match found.list {
+                ImageList::Tagged => IMAGES,
+                ImageList::Untagged => UNTAGGED,
+                ImageList::Attachments => ATTACHMENTS,
+            },
             RepositoryTabContent::DeletedTags(_) => DELETED_TAGS,
             RepositoryTabContent::Rules(_) => RULES,
         };
         let images = contents.tagged.images.len() as u64;
         let attachments = contents.tagged.attachments.len() as u64;
         let mut tabs = vec![Tab { count: Some(images), ..Tab::new(IMAGES, &own) }];
+        tabs.push(Tab::new(UNTAGGED, format!("{own}?untagged")));
         if attachments > 0 || current == ATTACHMENTS {
             tabs.push(Tab { count: Some(attachments), ..Tab::new(ATTACHMENTS, format!("{own}?attachments=")) });
         }
@@ -153,19 +160,12 @@ impl RepositoryPage<'_> {
 
     fn tab(&self, contents: &RepositoryContents, filter: &ImageFilter) -> Markup {
         let Self { name, client, offers, now_ms } = *self;
-        let (found, of_attachments) = match &contents.tab {
-            RepositoryTabContent::Images(found) => (found, false),
-            RepositoryTabContent::Attachments(found) => (found, true),
+        let found = match &contents.tab {
+            RepositoryTabContent::Images(found) => found,
             RepositoryTabContent::DeletedTags(deleted) => return deleted.show(name, client, offers, now_ms),
             RepositoryTabContent::Rules(rules) => return rules.show(name, client),
         };
-        let tab = ImagesTab { repository: name, filter, of_attachments, client, offers, now_ms };
-        let cut_short = "This list was cut short: the repository has so many tags that those at the end of the alphabet \
-                         are missing.";
-        html! {
-            @if !contents.tagged.is_complete { (ui::note(Tone::Warning, cut_short)) }
-            (tab.show(found))
-        }
+        ImagesTab { repository: name, filter, found, client, offers, now_ms }.show()
     }
 
     /// The whole page of a deleted repository.

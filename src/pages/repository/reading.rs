@@ -5,10 +5,10 @@ use std::sync::Arc;
 use actix_web::HttpRequest;
 use flotilla_raft::rules::Rules;
 use flotilla_raft::{RepositoryDeletion, Tag};
-use flotilla_storage::StorageError;
+use flotilla_storage::{Digest, StorageError};
 
 use super::deleted_tags::DeletedTagRows;
-use super::images::{ImageFilter, ImageRows};
+use super::images::{ImageFilter, ImageList, ImageRows};
 use super::origin::RepositoryOrigin;
 use super::rules::RepositoryRules;
 use crate::cache::Fetcher;
@@ -20,8 +20,7 @@ use crate::trust::inspection::{About, Examiner, ImageSummary, ImagesByTags, Want
 
 /// The tab that a request asks for.
 pub(super) enum RepositoryTab {
-    Images,
-    Attachments,
+    Images(ImageList),
     DeletedTags { after: Option<Tag> },
     Rules,
 }
@@ -31,11 +30,13 @@ impl RepositoryTab {
         if let Some(after) = query(request, "deleted") {
             Self::DeletedTags { after: after.parse().ok() }
         } else if query(request, "attachments").is_some() {
-            Self::Attachments
+            Self::Images(ImageList::Attachments)
+        } else if query(request, "untagged").is_some() {
+            Self::Images(ImageList::Untagged)
         } else if query(request, "tab").is_some_and(|tab| tab == "access") {
             Self::Rules
         } else {
-            Self::Images
+            Self::Images(ImageList::Tagged)
         }
     }
 }
@@ -43,7 +44,6 @@ impl RepositoryTab {
 /// What a tab shows.
 pub(super) enum RepositoryTabContent {
     Images(ImageRows),
-    Attachments(ImageRows),
     DeletedTags(DeletedTagRows),
     Rules(RepositoryRules),
 }
@@ -58,13 +58,19 @@ pub(super) enum RepositoryLookup {
     Unknown,
 }
 
+/// The image that the pull command offers.
+pub(super) struct OfferedImage {
+    pub(super) tag: Tag,
+    pub(super) digest: Digest,
+    pub(super) artifact: Artifact,
+}
+
 /// A repository that exists, or whose deleted tags were asked for.
 pub(super) struct RepositoryContents {
     pub(super) exists: bool,
     pub(super) about: Option<About>,
     pub(super) origin: RepositoryOrigin,
-    /// What the pull command offers.
-    pub(super) offered: Option<(Tag, Artifact)>,
+    pub(super) offered: Option<OfferedImage>,
     pub(super) tagged: Arc<ImagesByTags>,
     pub(super) tab: RepositoryTabContent,
 }
@@ -89,11 +95,8 @@ impl RepositoryReader {
         }
         let tagged = examiner.images_by_tags(repository)?;
         let tab = match &self.tab {
-            RepositoryTab::Images => {
-                RepositoryTabContent::Images(self.filter.read(examiner, repository, &tagged.images)?)
-            }
-            RepositoryTab::Attachments => {
-                RepositoryTabContent::Attachments(self.filter.read(examiner, repository, &tagged.attachments)?)
+            RepositoryTab::Images(list) => {
+                RepositoryTabContent::Images(self.filter.read(examiner, repository, *list, &tagged)?)
             }
             RepositoryTab::DeletedTags { after } => {
                 let deleted = DeletedTagRows::read(repository, after.clone())?;
@@ -117,22 +120,22 @@ impl RepositoryReader {
     }
 
     /// The release. If that is blocked, the first image on the page that is not.
-    fn offered(
-        &self,
-        examiner: &Examiner,
-        tab: &RepositoryTabContent,
-    ) -> Result<Option<(Tag, Artifact)>, StorageError> {
+    fn offered(&self, examiner: &Examiner, tab: &RepositoryTabContent) -> Result<Option<OfferedImage>, StorageError> {
         let repository = &self.repository;
         let Some((tag, record)) = examiner.release(repository)? else { return Ok(None) };
         let release =
             examiner.inspect(repository, Some(&tag), record.digest, Wanted::Newest, &WantedRows::default())?;
+        let offer = |tag: &Tag, digest: Digest| {
+            Ok(OfferedImage { tag: tag.clone(), digest, artifact: ImageSummary::of(repository, &digest)?.artifact })
+        };
         if release.blocked.is_none() {
-            return Ok(Some((tag, ImageSummary::of(repository, &record.digest)?.artifact)));
+            return offer(&tag, record.digest).map(Some);
         }
-        let RepositoryTabContent::Images(found) = tab else { return Ok(None) };
-        let Some(row) = found.rows.iter().find(|row| row.image.blocked.is_none()) else { return Ok(None) };
-        let artifact = ImageSummary::of(repository, &row.image.digest)?.artifact;
-        Ok(row.tags.first().map(|tag| (tag.clone(), artifact)))
+        let RepositoryTabContent::Images(ImageRows { list: ImageList::Tagged, rows, .. }) = tab else {
+            return Ok(None);
+        };
+        let Some(row) = rows.iter().find(|row| row.image.blocked.is_none()) else { return Ok(None) };
+        row.tags.first().map(|tag| offer(tag, row.image.digest)).transpose()
     }
 
     /// What the name stands for if there is no such repository.

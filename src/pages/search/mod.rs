@@ -8,8 +8,8 @@ use flotilla_raft::named_enum;
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::addresses::{self, in_query};
-use super::affected;
+use super::addresses::in_query;
+use super::affected::AnswerQuery;
 use super::layout::{Page, Section};
 use super::ui::{self, Heading, Icon, Tone, limited};
 use crate::admission::workloads::Patience;
@@ -17,7 +17,7 @@ use crate::http::error::HttpError;
 use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::registry::view::View;
-use crate::trust::inspection::index::{AnswerPage, Question, Searcher};
+use crate::trust::inspection::index::{Question, Searcher};
 use names::NameSearch;
 use terms::SearchTerms;
 
@@ -57,9 +57,7 @@ struct RegistrySearch {
     terms: SearchTerms,
     /// Only this group is shown, on any of its pages.
     only: Option<ResultGroup>,
-    page: AnswerPage,
-    skipped: usize,
-    now_ms: u64,
+    asked: AnswerQuery,
 }
 
 /// The card of a group.
@@ -87,21 +85,23 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 
     let view = View::of(&request)?;
     let only = query(&request, "only").unwrap_or_default();
-    let search = RegistrySearch {
+    let mut search = RegistrySearch {
         view: view.clone(),
         terms: SearchTerms::of(&text),
         text: text.clone(),
         only: ResultGroup::ALL.into_iter().find(|group| only == group.name()),
-        page: affected::page(&request),
-        skipped: addresses::skipped(&request),
-        now_ms: node.consensus.now_ms(),
+        asked: AnswerQuery::of(&request, node.consensus.now_ms()),
     };
     let lead = html! {
         "Results for “" bdi { (limited(&text)) } "”"
         @if search.only.is_some() { ". " a href={ "/ui/search?q=" (in_query(&text)) } { "Show all kinds of results" } }
     };
-    let results =
-        node.search(&view, freshness, "", Patience::Page, move |searcher| Ok(search.results(searcher)?)).await?;
+    let results = node
+        .search(&view, freshness, "", Patience::Page, move |searcher| {
+            search.terms.keep_known_path(&search.view)?;
+            Ok(search.results(searcher)?)
+        })
+        .await?;
     Ok(page.show(&html! {
         (Heading { lead: Some(lead), ..Heading::new("Search") })
         (results)
@@ -131,8 +131,13 @@ impl RegistrySearch {
     /// `None` if the text cannot have the meaning that the group is about.
     fn card(&self, searcher: &Searcher<'_>, group: ResultGroup) -> Result<Option<GroupCard>, StorageError> {
         let address = format!("/ui/search?q={}&only={}", in_query(&self.text), group.name());
-        let names =
-            NameSearch { searcher, view: &self.view, terms: &self.terms, address: &address, skipped: self.skipped };
+        let names = NameSearch {
+            searcher,
+            view: &self.view,
+            terms: &self.terms,
+            address: &address,
+            paging: &self.asked.paging,
+        };
         let is_digest = self.terms.words.is_empty();
         let (title, question) = match group {
             ResultGroup::Digests => return names.digests(),
@@ -150,7 +155,8 @@ impl RegistrySearch {
             },
         };
         let Ok(question) = question else { return Ok(None) };
-        let found = searcher.ask(&question, self.page)?;
+        let judged = searcher.judge_all(&question)?;
+        let found = &judged.counts;
         let has_results = found.affected_count() > 0;
         let is_expected = match &question {
             _ if self.only.is_some() => true,
@@ -162,7 +168,7 @@ impl RegistrySearch {
             _ => false,
         };
         let advisory = html! { @if let Question::Vulnerability(id) = &question { (ui::advisory(id)) } };
-        let markup = ui::card(title, &advisory, &affected::answer(&question, &found, self.page, &address, self.now_ms));
+        let markup = ui::card(title, &advisory, &self.asked.show(searcher, &question, &judged, &address)?);
         Ok(Some(GroupCard { markup, has_results, is_expected, is_complete: found.is_complete() }))
     }
 }

@@ -1,5 +1,6 @@
 //! Searches the names of things: repositories, tags and digests.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use flotilla_raft::{RepositoryName, Tag};
@@ -8,14 +9,25 @@ use maud::{Markup, html};
 
 use super::GroupCard;
 use super::terms::{RepositoryRank, SearchTerms};
-use crate::pages::addresses::{ROWS, of_image, of_repository};
-use crate::pages::affected::pager;
+use crate::pages::addresses::{of_image, of_repository, of_tags};
+use crate::pages::paging::{ListPage, Paging};
 use crate::pages::ui::{self, Icon, Tone, counted, limited};
 use crate::registry::view::{Repository, View};
 use crate::trust::inspection::index::Searcher;
+use crate::values::version::TagByVersion;
 
 /// How many tags of a manifest are shown.
 const TAGS_MAX: usize = 5;
+
+/// The most tags that a search lists, apart from exact matches.
+const PARTIAL_MATCHES_MAX: usize = 100_000;
+
+/// A tag that has the words.
+struct FoundTag<'a> {
+    is_exact: bool,
+    repository: &'a Repository,
+    tag: Tag,
+}
 
 /// Each method gives `None` if the text cannot be such a name.
 pub(super) struct NameSearch<'a> {
@@ -24,17 +36,18 @@ pub(super) struct NameSearch<'a> {
     pub(super) terms: &'a SearchTerms,
     /// The address of the group's first page.
     pub(super) address: &'a str,
-    pub(super) skipped: usize,
+    pub(super) paging: &'a Paging,
 }
 
 impl NameSearch<'_> {
-    /// A card with one page of `total` results. `warning` says why there may be more.
-    fn card(&self, title: &str, total: usize, head: &Markup, rows: &[Markup], warning: Option<&str>) -> GroupCard {
+    /// A card with one page of results. `warning` says why there may be more.
+    fn card(&self, title: &str, page: &ListPage, head: &Markup, rows: &[Markup], warning: Option<&str>) -> GroupCard {
+        let total = page.total();
         let all = counted(total as u64, "result", "results");
         let content = html! {
             @if let Some(warning) = warning { (ui::note(Tone::Warning, warning)) }
             @if !rows.is_empty() { (ui::flowing_table(title, head, &html! { @for row in rows { (row) } })) }
-            @if total > ROWS { (pager(self.address, self.skipped, total as u64, &all)) }
+            (page.pager(self.address, "results"))
         };
         let markup = ui::card(title, &html! { small { (all) } }, &content);
         GroupCard { markup, has_results: total > 0, is_expected: false, is_complete: warning.is_none() }
@@ -54,18 +67,18 @@ impl NameSearch<'_> {
             }
         }
         found.sort_by_key(|(rank, _)| *rank);
-        let shown = found.iter().skip(self.skipped).take(ROWS);
-        let rows = Vec::from_iter(shown.map(|(_, repository)| self.repository_row(repository)));
+        let page = self.paging.find(&found, |(rank, repository)| (*rank, repository.to_string()));
+        let rows = Vec::from_iter(page.rows(&found).iter().map(|(_, repository)| self.repository_row(repository)));
         let head = html! { th { "Repository" } th { "Newest release" } };
-        let warning = (!is_complete).then_some("Some images are not indexed, so their descriptions were not searched.");
-        Ok(Some(self.card("Repositories", found.len(), &head, &rows, warning)))
+        let warning = (!is_complete).then_some("Not all descriptions could be searched.");
+        Ok(Some(self.card("Repositories", &page, &head, &rows, warning)))
     }
 
     fn repository_row(&self, repository: &Repository) -> Markup {
         let examiner = self.searcher.examiner;
-        // The searcher has a warning for each repository whose tags cannot be read.
-        let release = examiner.release(repository).unwrap_or_default();
-        let about = release.as_ref().map(|(_, record)| self.searcher.about(repository.name(), record.digest));
+        let read = examiner.release(repository);
+        let release = read.as_ref().ok().and_then(Option::as_ref);
+        let about = release.map(|(_, record)| self.searcher.about(repository.name(), record.digest));
         let (artifact, description) = about.unwrap_or_default();
         let name = html! {
             a href=(of_repository(repository)) { (repository.name().as_str()) }
@@ -73,7 +86,10 @@ impl NameSearch<'_> {
         };
         html! { tr {
             td.name { (ui::named(Icon::of(&artifact), &name)) }
-            td.wrap { @if let Some((tag, _)) = &release { (ui::tag(tag.as_str(), &of_image(repository, tag))) } }
+            td.wrap {
+                @if let Some((tag, _)) = release { (ui::tag(tag.as_str(), &of_image(repository, tag))) }
+                @if read.is_err() { (ui::badge(Tone::Warning, None, "Cannot be read")) }
+            }
         } }
     }
 
@@ -82,43 +98,51 @@ impl NameSearch<'_> {
         if self.terms.words.is_empty() {
             return Ok(None);
         }
+        let repositories = self.view.repositories_in("")?;
         let mut exact = Vec::new();
         let mut others = Vec::new();
-        let mut total = 0;
-        let mut is_complete = true;
-        for repository in self.view.repositories_in("")? {
+        let mut warning = None;
+        for repository in &repositories {
             let Some(wanted) = self.terms.tag_words(repository.name().as_str()) else { continue };
-            let Ok(tagged) = self.searcher.examiner.images_by_tags(&repository) else {
-                is_complete = false;
-                continue;
-            };
-            is_complete &= tagged.is_complete;
-            let mut images = Vec::from_iter(&tagged.images);
-            images.sort_unstable_by_key(|image| image.place_by_version);
-            for tag in images.into_iter().flat_map(|image| &image.tags) {
-                let Some(is_exact) = wanted.find(tag.as_str()) else { continue };
-                total += 1;
-                let list = if is_exact { &mut exact } else { &mut others };
-                if list.len() < self.skipped + ROWS {
-                    list.push((repository.name().clone(), tag.clone()));
+            let tagged = self.searcher.examiner.images_by_tags(repository);
+            if !tagged.as_ref().is_ok_and(|tagged| tagged.is_complete) {
+                warning = Some("Some repositories have tags that could not be searched.");
+            }
+            let mut found = Vec::new();
+            for tag in tagged.iter().flat_map(|tagged| &tagged.images).flat_map(|image| &image.tags) {
+                match wanted.find(tag.as_str()) {
+                    Some(false) if others.len() + found.len() >= PARTIAL_MATCHES_MAX => {
+                        warning = Some("There are too many tags to list them all. Add a word, such as the repository.");
+                    }
+                    Some(is_exact) => found.push(FoundTag { is_exact, repository, tag: tag.clone() }),
+                    None => {}
                 }
             }
+            found.sort_by_cached_key(|one| Reverse(TagByVersion::of(one.tag.as_str())));
+            for one in found {
+                if one.is_exact { exact.push(one) } else { others.push(one) }
+            }
         }
-        let rows = Vec::from_iter(exact.iter().chain(&others).skip(self.skipped).take(ROWS).map(tag_row));
+        let mut found = exact;
+        found.append(&mut others);
+        let page = self.paging.find(&found, |one| {
+            (!one.is_exact, one.repository.to_string(), Reverse(TagByVersion::of(one.tag.as_str())))
+        });
+        let rows = Vec::from_iter(page.rows(&found).iter().map(tag_row));
         let head = html! { th { "Repository" } th { "Tag" } };
-        let warning = (!is_complete).then_some("Some repositories have tags that could not be searched.");
-        Ok(Some(self.card("Tags", total, &head, &rows, warning)))
+        Ok(Some(self.card("Tags", &page, &head, &rows, warning)))
     }
 
     /// The manifests whose digests begin like the text.
     pub(super) fn digests(&self) -> Result<Option<GroupCard>, StorageError> {
         let Some(digest) = &self.terms.digest else { return Ok(None) };
         let (found, is_complete) = self.view.manifests_beginning("", digest)?;
-        let shown = found.iter().skip(self.skipped).take(ROWS);
+        let page = self.paging.find(&found, |(repository, _)| repository.to_string());
+        let shown = page.rows(&found).iter();
         let rows = shown.map(|(repository, digest)| digest_row(repository, digest)).collect::<Result<Vec<_>, _>>()?;
         let head = html! { th { "Repository" } th { "Digest" } th { "Tags" } };
         let warning = (!is_complete).then_some("Some repositories could not be searched for this digest.");
-        Ok(Some(self.card("Digests", found.len(), &head, &rows, warning)))
+        Ok(Some(self.card("Digests", &page, &head, &rows, warning)))
     }
 }
 
@@ -131,9 +155,9 @@ pub(in crate::pages) fn described(
     searcher.described(|name, description| terms.rank(name.as_str(), description) == Some(RepositoryRank::Description))
 }
 
-fn tag_row((repository, tag): &(RepositoryName, Tag)) -> Markup {
+fn tag_row(FoundTag { repository, tag, .. }: &FoundTag<'_>) -> Markup {
     html! { tr {
-        td.name { a href=(of_repository(repository)) { (repository.as_str()) } }
+        td.name { a href=(of_repository(repository)) { (repository.name().as_str()) } }
         td.wrap { (ui::tag(tag.as_str(), &of_image(repository, tag))) }
     } }
 }
@@ -146,6 +170,7 @@ fn digest_row(repository: &Repository, digest: &Digest) -> Result<Markup, Storag
         td.wrap { span.row {
             @for tag in &tags { (ui::tag(tag.as_str(), &of_image(repository, tag))) }
             @if tags.is_empty() { small { "No tag" } }
+            @if tags.len() == TAGS_MAX { small { a href=(of_tags(repository, digest)) { "All tags" } } }
         } }
     } })
 }

@@ -1,8 +1,10 @@
 //! What a text in the search field may mean. It can mean several things: `2cab84f0d1e2` may be a tag, a commit or a digest.
 
-use flotilla_storage::Digest;
+use flotilla_storage::{Digest, StorageError};
+use serde::{Deserialize, Serialize};
 
 use crate::registry::image::{ImageName, ShortDigest, without_host};
+use crate::registry::view::View;
 use crate::trust::inspection::index::CommitQuestion;
 
 /// The most words that are looked for.
@@ -16,6 +18,8 @@ const PREFIXES: [&str; 6] = ["docker pull ", "podman pull ", "docker://", "oci:/
 pub(in crate::pages) struct SearchTerms {
     /// Parts of a name, a description or a tag, in lower case. Empty if the text is only a digest.
     pub(super) words: Vec<String>,
+    /// The path in the name of an image, if the word lacks its first segment because that looks like a host.
+    whole_path: Option<String>,
     /// The tag in the name of an image, in lower case.
     tag: Option<String>,
     pub(super) digest: Option<ShortDigest>,
@@ -46,7 +50,11 @@ impl SearchTerms {
         terms.commit = CommitQuestion::parse(name);
         match name.parse::<ImageName>() {
             Ok(image) if !name.contains(char::is_whitespace) => {
-                terms.words = vec![without_host(&image.path).to_owned()];
+                let path = without_host(&image.path);
+                terms.words = vec![path.to_owned()];
+                if path != image.path {
+                    terms.whole_path = Some(image.path);
+                }
                 terms.tag = image.tag.map(String::from);
             }
             _ => {
@@ -57,6 +65,19 @@ impl SearchTerms {
             }
         }
         terms
+    }
+
+    /// Takes `my.team/app` for a path and not for a host, if the name of a repository begins with it. Does blocking I/O.
+    pub(in crate::pages) fn keep_known_path(&mut self, view: &View) -> Result<(), StorageError> {
+        let Some(path) = self.whole_path.take() else { return Ok(()) };
+        let is_name = match path.parse().ok().and_then(|name| view.repository(name)) {
+            Some(repository) => repository.exists()?,
+            None => false,
+        };
+        if is_name || view.catalog(Some(&path), 1)?.iter().any(|next| next.as_str().starts_with(&path)) {
+            self.words = vec![path];
+        }
+        Ok(())
     }
 
     /// The text, if it is meant as the name of an image.
@@ -120,7 +141,7 @@ impl SearchTerms {
 }
 
 /// Where the words were found. The best comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(in crate::pages) enum RepositoryRank {
     WholeName,
     PartOfName,

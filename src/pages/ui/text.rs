@@ -77,10 +77,27 @@ pub(in crate::pages) fn limited(text: &str) -> &str {
     text.char_indices().nth(TEXT_MAX).map_or(text, |(end, _)| &text[..end])
 }
 
+/// A text that a stranger wrote, as a block. Of a long one, only the beginning is shown until the reader opens it.
+pub(in crate::pages) fn long_text(text: &str, show: fn(&str) -> Markup) -> Markup {
+    if limited(text) == text {
+        return show(text);
+    }
+    more(&html! { (show(limited(text))) "…" }, &show(text))
+}
+
+/// Shows the `beginning` of something, and the `whole` in its place on request.
+pub(in crate::pages) fn more(beginning: &Markup, whole: &Markup) -> Markup {
+    html! { details.inline.more { summary { span.beginning { (beginning) " " } span.switch { span.beginning { "Show all" } span.opened { "Show less" } } } (whole) } }
+}
+
+/// A tag, or the beginning of a digest.
+pub(in crate::pages) fn short_reference(reference: &str) -> &str {
+    reference.find(':').and_then(|colon| reference.get(..colon + 13)).unwrap_or(reference)
+}
+
 /// The beginning of a digest, with all of it as a tooltip.
 pub(in crate::pages) fn short(digest: &str) -> Markup {
-    let end = digest.find(':').map_or(12, |colon| colon + 13);
-    html! { code.nowrap title=(digest) { (digest.get(..end).unwrap_or(digest)) } }
+    html! { code.nowrap title=(digest) { (short_reference(digest)) } }
 }
 
 /// A message as the beginning of a sentence.

@@ -7,8 +7,8 @@ use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
 use super::{FindingsQuery, SeverityFilters};
-use crate::pages::addresses::{ROWS, in_query};
-use crate::pages::affected::{pager, title};
+use crate::pages::addresses::in_query;
+use crate::pages::affected::title;
 use crate::pages::ui::{self, Tone, capitalized, counted, limited, number, unverified};
 use crate::trust::inspection::index::{FindingFilter, GapKind, ImageFindings, IndexedFinding, Searcher};
 use crate::trust::scans::Severity;
@@ -31,10 +31,12 @@ pub(super) fn by_image(
     if rows.is_empty() {
         return Ok(None);
     }
-    rows.sort_by_key(|(image, counts)| Reverse((image.candidate.runs(), *counts, image.gap.is_some())));
+    let urgency = |image: &ImageFindings<'_>, counts| Reverse((image.candidate.runs(), counts, image.gap.is_some()));
+    rows.sort_by_key(|(image, counts)| urgency(image, *counts));
+    let page = asked.paging.find(&rows, |(image, counts)| (urgency(image, *counts), image.candidate.order()));
 
     let mut body = Vec::new();
-    for (image, counts) in rows.iter().skip(asked.skipped).take(ROWS) {
+    for (image, counts) in page.rows(&rows) {
         let first = image.matching(filter).next();
         let parameters = match first {
             None => String::new(),
@@ -59,11 +61,10 @@ pub(super) fn by_image(
         } });
     }
     let head = html! { th { "Image" } th { "Findings" } th.number { "With a fix" } th { "Scan" } };
-    let total = rows.len() as u64;
     let address = format!("{}{}", asked.address(asked.tab), if asked.is_unknown { "&unknown" } else { "" });
     Ok(Some(html! {
         (ui::flowing_table("Findings of each image", &head, &html! { @for row in &body { (row) } }))
-        (pager(&address, asked.skipped, total, &counted(total, "image", "images")))
+        (page.footer(&address, "image", "images"))
     }))
 }
 
@@ -145,10 +146,11 @@ pub(super) fn by_vulnerability(
     if by_id.is_empty() {
         return None;
     }
-    rows.sort_unstable_by_key(|row| {
-        let IndexedFinding { vulnerability, is_verified, .. } = row.example;
-        (vulnerability.severity, !is_verified, Reverse((row.running, row.images)), &vulnerability.id)
-    });
+    // The number of images is no part of the order, because one push can change it for all rows.
+    let urgency =
+        |row: &SpreadFinding<'_>| (row.example.vulnerability.severity, !row.example.is_verified, row.running == 0);
+    rows.sort_unstable_by_key(|row| (urgency(row), Reverse(&row.example.vulnerability.id)));
+    let page = asked.paging.find(&rows, |row| (urgency(row), Reverse(row.example.vulnerability.id.clone())));
     let head = html! {
         th { "Vulnerability" }
         th { "Severity" }
@@ -156,11 +158,10 @@ pub(super) fn by_vulnerability(
         th { "Fixed in" }
         th.number { "Found in" }
     };
-    let body = html! { @for row in rows.iter().skip(asked.skipped).take(ROWS) { (vulnerability_row(row)) } };
-    let total = rows.len() as u64;
+    let body = html! { @for row in page.rows(&rows) { (vulnerability_row(row)) } };
     Some(html! {
         (ui::flowing_table("Vulnerabilities", &head, &body))
-        (pager(&asked.address(asked.tab), asked.skipped, total, &counted(total, "vulnerability", "vulnerabilities")))
+        (page.footer(&asked.address(asked.tab), "vulnerability", "vulnerabilities"))
     })
 }
 

@@ -6,8 +6,9 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::addresses::{self, in_query};
+use super::addresses::in_query;
 use super::layout::{Page, Section};
+use super::paging::Paging;
 use super::ui::{self, Heading, Icon, Tab, Tone, capitalized, counted, limited, number};
 use crate::admission::workloads::Patience;
 use crate::documents::access::Permission;
@@ -15,7 +16,9 @@ use crate::http::error::HttpError;
 use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::registry::view::{View, parse_path};
-use crate::trust::inspection::index::{FindingFilter, GapCounts, ImageFindings, Question, SearchScope, Searcher};
+use crate::trust::inspection::index::{
+    Exposure, FindingFilter, GapCounts, ImageFindings, Question, SearchScope, Searcher,
+};
 use crate::trust::scans::Severity;
 
 /// A filter for each severity, the worst first.
@@ -67,7 +70,7 @@ struct FindingsQuery {
     severity: Option<Severity>,
     /// The id of a vulnerability, or a package.
     text: String,
-    skipped: usize,
+    paging: Paging,
     /// Lists the images that could not be judged.
     is_unknown: bool,
     /// Whether the client may know of anything that runs.
@@ -83,7 +86,7 @@ impl FindingsQuery {
             path: parse_path(limited(&query(request, "path").unwrap_or_default())),
             severity: Severity::ALL.into_iter().find(|one| one.to_string() == severity),
             text: limited(query(request, "search").unwrap_or_default().trim()).to_owned(),
-            skipped: addresses::skipped(request),
+            paging: Paging::of(request),
             is_unknown: query(request, "unknown").is_some(),
             knows_workloads,
         }
@@ -117,12 +120,12 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     if is_only_running && !knows_workloads {
         return Err(HttpError::forbidden("seeing what runs needs the permission audit, or owning a team"));
     }
+    let in_use = node.workloads.images_in_use(&view, Patience::Page).await;
     let lead = match asked.tab {
         FindingsTab::Running => "What scans have found in the images that run in Kubernetes.",
-        _ if knows_workloads => "What scans have found in all images that have a tag or run.",
+        _ if in_use.is_some() => "What scans have found in all images that have a tag or run.",
         _ => "What scans have found in all images that have a tag.",
     };
-    let in_use = node.workloads.images_in_use(&view, Patience::Page).await;
     let body = if in_use.is_none() && is_only_running {
         let advice = html! { p {
             "Install Flotilla with its Helm chart, set " code { "kubeconfig" } " or add a reporter to see the findings of what runs."
@@ -166,6 +169,7 @@ fn overview(searcher: &Searcher<'_>, asked: &FindingsQuery) -> Result<Markup, St
         (tabs(asked))
         (filters(asked))
         (list.unwrap_or_else(|| nothing(asked, images.len(), is_complete)))
+        @if searcher.is_only_tagged() { p.muted { (Exposure::ONLY_TAGGED) } }
     })
 }
 

@@ -1,5 +1,7 @@
 //! What a manifest stands for: an image, a chart, a model or something else.
 
+use flotilla_raft::Tag;
+use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::Descriptor;
@@ -71,17 +73,23 @@ impl Artifact {
         }
     }
 
-    /// The command that pulls the artifact `name`. `is_plain` says that the registry is reached without TLS.
-    pub(crate) fn pull(self, name: &str, is_plain: bool) -> String {
+    /// The command that pulls it from a repository, whose name includes the host. `is_plain` says that the registry is reached
+    /// without TLS.
+    pub(crate) fn pull(self, repository: &str, tag: Option<&Tag>, digest: &Digest, is_plain: bool) -> String {
         let plain = |flag| if is_plain { flag } else { "" };
-        // Helm stores the `+` of a version as `_`, and only finds such a chart by its version.
-        let (url, version) = match name.rsplit_once(':') {
-            Some((chart, tag)) if tag.contains('_') && !tag.contains('/') => {
-                (format!("oci://{chart}"), format!(" --version {}", escape::argument(&tag.replace('_', "+"))))
-            }
-            _ => (format!("oci://{name}"), String::new()),
+        // Helm stores the `+` of a version as `_`, and only finds such a chart by its version. It refuses tags that are no versions.
+        let version = tag.map_or_else(String::new, |tag| tag.as_str().replace('_', "+"));
+        let is_version = semver::Version::parse(version.strip_prefix('v').unwrap_or(&version)).is_ok();
+        let name = match tag {
+            Some(tag) if self != Self::Chart || is_version => format!("{repository}:{tag}"),
+            _ => format!("{repository}@{digest}"),
         };
-        let name = escape::argument(name);
+        let (url, version) = if is_version && version.contains('+') {
+            (format!("oci://{repository}"), format!(" --version {}", escape::argument(&version)))
+        } else {
+            (format!("oci://{name}"), String::new())
+        };
+        let name = escape::argument(&name);
         let url = escape::argument(&url);
         match self {
             Self::Image => format!("docker pull {name}"),

@@ -21,6 +21,11 @@ impl Repository {
         Ok(versions)
     }
 
+    /// The tag that a manifest has lost last, unless that may be in a part of the history that the client may not see.
+    pub(crate) fn last_tag(&self, digest: &Digest) -> Read<Option<Tag>> {
+        if self.history_hidden_until()? > 0 { Ok(None) } else { self.registry.last_tag(self.name(), digest) }
+    }
+
     /// The version of a tag at a revision, with the revision at which that version began. `None` if the repository was
     /// deleted since.
     pub(crate) fn tag_at(&self, tag: &Tag, revision: u64) -> Read<Option<(u64, TagVersion)>> {

@@ -104,13 +104,22 @@ impl Repository {
         self.registry.repository_exists(&self.name)
     }
 
-    /// Up to `limit` manifests that have no tag, belong to no other image and are not blocked. Walks the repository.
+    /// The manifests that have no tag and belong to no other image, each with the time of its push in milliseconds. Walks the
+    /// repository.
+    pub(crate) fn untagged_manifests(&self) -> impl Iterator<Item = Read<(Digest, u64)>> {
+        let untagged = |row: Read<(Digest, Option<ManifestRecord>)>| {
+            let (digest, Some(record)) = row? else { return Ok(None) };
+            Ok(self.registry.without_tag_since_ms(self.name(), &digest, &record)?.map(|_| (digest, record.time_ms)))
+        };
+        self.registry.walk_manifests(self.name()).filter_map(move |row| untagged(row).transpose())
+    }
+
+    /// Up to `limit` [untagged manifests](Self::untagged_manifests) that are not blocked.
     pub(crate) fn untagged_images(&self, limit: usize) -> Read<Vec<Digest>> {
         let mut found = Vec::new();
-        for row in self.registry.walk_manifests(self.name()) {
-            let (digest, Some(record)) = row? else { continue };
-            let is_untagged = self.registry.without_tag_since_ms(self.name(), &digest, &record)?.is_some();
-            if is_untagged && !self.images().has_blocked(digest)? {
+        for row in self.untagged_manifests() {
+            let (digest, _) = row?;
+            if !self.images().has_blocked(digest)? {
                 found.push(digest);
             }
             if found.len() == limit {

@@ -56,7 +56,7 @@ use crate::trust::scans::{ReportSummary, Tables};
 use crate::trust::signatures::VerifiedStatements;
 use crate::trust::signatures::formats::Format;
 pub(crate) use about::About;
-pub(crate) use answers::WantedRows;
+pub(crate) use answers::{ListedFinding, ListedPackage, WantedRows};
 pub(crate) use description::{Attachment, AttachmentRole, Inspection};
 pub(crate) use facts::{Assurance, Fact, Topic};
 use memo::Memo;

@@ -10,7 +10,7 @@ use flotilla_storage::{Digest, StorageError};
 use super::Examiner;
 use super::release::visit_tags;
 use crate::registry::view::Repository;
-use crate::values::version::{ReleaseOrder, Version};
+use crate::values::version::{ReleaseOrder, TagByVersion};
 
 /// About how much memory a tag needs without its text, in bytes.
 const TAG_BYTES: usize = 32;
@@ -33,8 +33,17 @@ pub(crate) struct ImageWithTags {
     pub(crate) tags: Vec<Tag>,
     /// The tag that was pushed last.
     pub(crate) newest: Tag,
-    /// Its place if the list is sorted by versions, from 0 for the highest.
+    /// The time and the revision of that push.
+    pub(crate) pushed: (u64, u64),
+    /// Its place if the list is sorted by [`Self::version`], from 0 for the highest.
     pub(crate) place_by_version: usize,
+}
+
+impl ImageWithTags {
+    /// Its first tag, by which it is sorted among other versions.
+    pub(crate) fn version(&self) -> TagByVersion {
+        TagByVersion::of(self.tags.first().map_or("", Tag::as_str))
+    }
 }
 
 /// A tag with the time and the revision of its push.
@@ -75,23 +84,19 @@ impl Examiner {
 
 fn sorted(groups: HashMap<Digest, Vec<DatedTag>>) -> Vec<ImageWithTags> {
     let order = ReleaseOrder::for_tags(groups.values().flatten().map(|one| one.tag.as_str()));
-    let mut dated = Vec::with_capacity(groups.len());
+    let mut images = Vec::with_capacity(groups.len());
     for (digest, mut tags) in groups {
         tags.sort_by_cached_key(|one| Reverse((order.rank(one.tag.as_str()), one.pushed)));
         let Some(last) = tags.iter().max_by_key(|one| one.pushed) else { continue };
         let pushed = last.pushed;
         let newest = last.tag.clone();
         let tags = tags.into_iter().map(|one| one.tag).collect();
-        dated.push((pushed, ImageWithTags { digest, tags, newest, place_by_version: 0 }));
+        images.push(ImageWithTags { digest, tags, newest, pushed, place_by_version: 0 });
     }
-    dated.sort_by(|(pushed, image), (other_pushed, other)| (other_pushed, &image.newest).cmp(&(pushed, &other.newest)));
-    let mut images = Vec::from_iter(dated.into_iter().map(|(_, image)| image));
+    images.sort_by(|one, other| (other.pushed, &one.newest).cmp(&(one.pushed, &other.newest)));
 
     let mut by_version = Vec::from_iter(&mut images);
-    by_version.sort_by_cached_key(|image| {
-        let tag = image.tags.first().map_or("", Tag::as_str);
-        Reverse(Version::of(tag))
-    });
+    by_version.sort_by_cached_key(|image| Reverse(image.version()));
     for (place, image) in by_version.into_iter().enumerate() {
         image.place_by_version = place;
     }

@@ -361,7 +361,8 @@ impl Route {
         if self.path != "/ui/repositories/{repository}" {
             return Vec::new();
         }
-        let tabs = ["values", "findings", "packages", "layers", "configuration", "attachments", "history", "manifest"];
+        let tabs =
+            ["tags", "values", "findings", "packages", "layers", "configuration", "attachments", "history", "manifest"];
         tabs.map(|tab| self.request(path, &[("image", image), ("tab", tab)])).into()
     }
 

@@ -9,7 +9,7 @@ use chaos_tests::signing::Key;
 use serde_json::{Value, json};
 
 use super::image::{archive, push_chart};
-use super::page;
+use super::{neighbour, page};
 use crate::fixture::on_cluster;
 
 const SAME: &str = "They are the same";
@@ -108,9 +108,10 @@ fn packages_and_findings_are_only_the_same_if_both_were_read() -> Result<()> {
 
         let compared = show("image=new&with=old").await?;
         card_has(&compared, "Findings", &["CVE-2021-44228", "Only in old:", "unverified"], &["CVE-2020-0001", SAME])?;
-        let next = "list=Packages&amp;skip=50";
+        let next = "list=packages&amp;after=";
         card_has(&compared, "Packages", &["log4j-49", "2.<mark>17.</mark>1", "of 60", next], &["log4j-50", "zlib"])?;
-        card_has(&show("image=new&with=old&list=Packages&skip=50").await?, "Packages", &["log4j-59"], &["log4j-49"])?;
+        let second = page(&client, &neighbour(&compared, "next")?, 200).await?;
+        card_has(&second, "Packages", &["log4j-59"], &["log4j-49"])?;
         let compared = show("image=new&with=rebuilt").await?;
         card_has(&compared, "Findings", &[SAME], &[])?;
         card_has(&compared, "Packages", &[SAME], &[])?;

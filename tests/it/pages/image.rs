@@ -62,6 +62,13 @@ fn a_chart_shows_its_readme_and_its_values_until_it_is_blocked() -> Result<()> {
             ensure!(overview.contains(wanted), "{wanted}: {overview}");
         }
         ensure!(!overview.contains("alert(1)") && !overview.contains("replicas"), "{overview}");
+        ensure!(overview.contains(&format!("/team/chart@{digest}<")), "Helm refuses the tag v1: {overview}");
+        for (tag, ending) in [("1.2.3", ":1.2.3<"), ("1.2.3_4", " --version 1.2.3+4<"), ("stable_2", "@sha256:")] {
+            push_chart(root, "team/chart", tag, &metadata, &files).await?;
+            let text = page(&reader, &format!("/ui/repositories/team/chart?image={tag}"), 200).await?;
+            let (_, command) = text.split_once("helm pull").unwrap_or_default();
+            ensure!(command.split_once("/team/chart").is_some_and(|(_, rest)| rest.starts_with(ending)), "{text}");
+        }
         ensure!(tab("values").await?.contains("replicas: &lt;three&gt;"));
         ensure!(!tab("layers").await?.contains("Created by"));
 

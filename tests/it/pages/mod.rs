@@ -7,7 +7,7 @@ mod image;
 mod lists;
 mod search;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::image::{Image, OCI_MANIFEST, sha256};
@@ -25,6 +25,13 @@ async fn page(client: &Client, path: &str, status: u16) -> Result<String> {
     let policy = reply.header("content-security-policy").unwrap_or_default();
     ensure!(policy.starts_with("default-src 'none'; style-src 'self'; script-src 'self'"), "{path}: {policy}");
     Ok(reply.text())
+}
+
+/// The address of the `next` or the `prev` page of the first list that has one.
+fn neighbour(text: &str, relation: &str) -> Result<String> {
+    let (_, link) =
+        text.split_once(&format!("rel=\"{relation}\" href=\"")).with_context(|| format!("{relation}: {text}"))?;
+    Ok(link.split(['"', '#']).next().unwrap_or_default().replace("&amp;", "&"))
 }
 
 #[test]
@@ -120,11 +127,11 @@ fn images_are_found_and_described_on_every_node() -> Result<()> {
         client.push("browser/app", "zzz", &amd, Way::Put).await?;
         let tags = page(&client, "/ui/repositories/browser/app", 200).await?;
         ensure!(tags.contains("/browser/app:v1<") && tags.contains("?image=zzz\""), "{tags}");
-        ensure!(tags.contains("skip=50\">Next page") && !tags.contains("Previous page"), "{tags}");
-        let second = page(&client, "/ui/repositories/browser/app?skip=50", 200).await?;
-        ensure!(second.contains("skip=0\">Previous page") && !second.contains("?image=zzz\""), "{second}");
-        let beyond = page(&client, "/ui/repositories/browser/app?skip=18446744073709551516", 200).await?;
-        ensure!(beyond.contains("There are no more tags") && !beyond.contains("Next page"), "{beyond}");
+        ensure!(!tags.contains("Previous page"), "{tags}");
+        let second = page(&client, &neighbour(&tags, "next")?, 200).await?;
+        ensure!(!second.contains("Next page") && !second.contains("?image=zzz\""), "{second}");
+        let first = page(&client, &neighbour(&second, "prev")?, 200).await?;
+        ensure!(first.contains("?image=zzz\"") && first.contains("1 to 50 of"), "{first}");
 
         let start = page(&client, "/", 200).await?;
         let style =

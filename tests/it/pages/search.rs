@@ -9,7 +9,7 @@ use chaos_tests::signing::Key;
 use chaos_tests::wait::until_ok;
 use serde_json::json;
 
-use super::page;
+use super::{neighbour, page};
 use crate::fixture::{SOON, add, on_cluster_with, push_small};
 
 const OPENSSL: Finding<'_> = ["CVE-2026-1234", "CRITICAL", "libssl3", "3.5.1", "3.5.2"];
@@ -17,7 +17,7 @@ const OPENSSL: Finding<'_> = ["CVE-2026-1234", "CRITICAL", "libssl3", "3.5.1", "
 const COMMIT: &str = "2cab84f0d1e2a3b4c5d6e7f8091a2b3c4d5e6f70";
 
 /// A page must have all of `wanted`. A text that begins with `!` must be absent.
-async fn shows(client: &Client, path: &str, wanted: &[&str]) -> Result<()> {
+pub(super) async fn shows(client: &Client, path: &str, wanted: &[&str]) -> Result<()> {
     // On a busy machine, a page may not wait long enough for the index.
     let text = until_ok(SOON, "the images are indexed", async || {
         let text = page(client, path, 200).await?;
@@ -80,7 +80,7 @@ fn what_is_found_follows_new_scans_signers_and_deleted_tags() -> Result<()> {
 
         let by_id = "/ui/search?q=cve-2026-1234";
         shows(&client, by_id, &["1 without a scan", "!Nothing found", "!libssl3"]).await?;
-        shows(&client, "/ui/vulnerabilities", &["No scan is known", "!No findings"]).await?;
+        shows(&client, "/ui/vulnerabilities", &["No scan is known", "!No findings", "Only images with a tag"]).await?;
         let key = Key::new()?;
         let subject = Subject { client: &client, repository: "payments/api", digest: &image.digest };
         subject.attest(&key, SCAN, &scan(&[OPENSSL], "", 1)).await?;
@@ -146,15 +146,23 @@ fn every_result_can_be_reached_and_the_highest_version_comes_first() -> Result<(
             client.put_manifest("app", &tag, OCI_MANIFEST, first.variant(&tag).manifest).await?.expect(&[201])?;
         }
         let layer = sha256(&first.blobs[1]);
+        let mut second_pages = Vec::new();
         for (search, group) in [("1.", "tags"), (&layer[7..19], "layer"), ("CVE-2026-1234", "reports&unknown")] {
             let path = format!("/ui/search?q={search}&only={group}");
-            shows(&client, &path, &["1 to 50 of 60", "?image=1.59.0", "!?image=1.9.0", "skip=50"]).await?;
-            shows(&client, &format!("{path}&skip=50"), &["51 to 60 of 60", "?image=1.9.0", "?image=1.0.0"]).await?;
+            shows(&client, &path, &["1 to 50 of 60", "?image=1.59.0", "!?image=1.9.0"]).await?;
+            let next = neighbour(&page(&client, &path, 200).await?, "next")?;
+            shows(&client, &next, &["51 to 60 of 60", "?image=1.9.0", "?image=1.0.0"]).await?;
+            second_pages.push(next);
+        }
+        second_pages.push(neighbour(&page(&client, "/ui/vulnerabilities", 200).await?, "next")?);
+        client.put_manifest("app", "1.60.0", OCI_MANIFEST, first.variant("1.60.0").manifest).await?.expect(&[201])?;
+        for next in &second_pages {
+            shows(&client, next, &["52 to 61 of 61", "?image=1.9.0", "!?image=1.10.0"]).await?;
         }
         shows(
             &client,
             "/ui/search?q=zlib",
-            &["Nothing is known about the package zlib", "60 without an SBOM", "!Nothing found"],
+            &["Nothing is known about the package zlib", "61 without an SBOM", "!Nothing found"],
         )
         .await
     })

@@ -200,8 +200,10 @@ fn a_match_names_its_platform_unless_all_have_it() -> Result<()> {
         let zlib = ["CVE-2026-2000", "LOW", "zlib", "1.3", ""];
         let mut entries = Vec::new();
         for (architecture, findings) in [("amd64", &[zlib][..]), ("arm64", &[zlib, SPRING])] {
-            let image =
-                Image::of(json!({"os": "linux", "architecture": architecture}).to_string().into(), vec!["a".into()]);
+            let image = Image::of(
+                json!({"os": "linux", "architecture": architecture}).to_string().into(),
+                vec![architecture.into()],
+            );
             client.push("app", &image.digest, &image, Way::Post).await?;
             let subject = Subject { client: &client, repository: "app", digest: &image.digest };
             subject.attest(&Key::new()?, SCAN, &scan(findings, architecture, 1)).await?;
@@ -214,7 +216,27 @@ fn a_match_names_its_platform_unless_all_have_it() -> Result<()> {
         report_running(&client, "prod", &[running("app:1", &sha256(index.as_bytes()))]).await?;
         says(cluster, "search CVE-2022-22965", &["spring-beans 5.3.17 (linux/arm64)"]).await?;
         says(cluster, "search CVE-2026-2000", &["zlib 1.3", "!linux/"]).await?;
-        says(cluster, "running --cve CVE-2022-22965", &["0 of 1 image has"]).await.map(drop)
+        says(cluster, "running --cve CVE-2022-22965", &["0 of 1 image has"]).await?;
+        let findings = client.get("/api/v1/inspection?image=app:1&findings=").await?.json()["findings"].clone();
+        ensure!(
+            findings[0]["platforms"] == json!(["linux/arm64"]) && findings[1]["platforms"] == json!([]),
+            "{findings}"
+        );
+        let page = client.get("/ui/repositories/app?image=1&findings=spring-beans+5.3.17").await?.text();
+        ensure!(page.contains("Listed for <bdi>linux/arm64<") && !page.contains("zlib"), "{page}");
+
+        // The digest of a platform means only that one as a base.
+        client.push("shop/on-amd64", "1", &image(&["amd64", "more"]), Way::Post).await?;
+        client.push("shop/on-arm64", "1", &image(&["arm64", "more"]), Way::Post).await?;
+        let search = format!("search --base app@{}", entries[1]["digest"].as_str().context("a digest")?);
+        says(cluster, &search, &["!shop/on-amd64", "shop/on-arm64", "1 of 3 images has"]).await?;
+
+        // A base outside the path counts as soon as it has been pushed.
+        client.push("bases/late", "1", &image(&["amd64"]), Way::Post).await?;
+        let found = client.get("/api/v1/search?base=bases/late:1&path=shop").await?.json();
+        let is_found = found["affected"][0]["image"] == "shop/on-amd64:1";
+        ensure!(is_found || found["gaps"]["not_indexed"] == 2, "{found}");
+        Ok(())
     })
 }
 

@@ -40,8 +40,9 @@ pub(super) async fn measure(driver: &Driver, users: &CompanyUsers) -> Result<()>
     fill(&users.client(AccountKind::Administrator)).await?;
     println!("pushed {REPOSITORIES} repositories in {:.0?}", began.elapsed());
     for (name, address) in [
-        ("last-repositories", format!("/?skip={REPOSITORIES}")),
+        ("most-pulled-repositories", "/?sort=pulls".to_owned()),
         ("largest-repository", format!("/ui/repositories/{LARGEST}")),
+        ("largest-repository-untagged", format!("/ui/repositories/{LARGEST}?untagged")),
         ("largest-repository-image", format!("/ui/repositories/{LARGEST}?image=1.4000.0")),
         ("search-common-tag", "/ui/search?q=1.4".to_owned()),
     ] {

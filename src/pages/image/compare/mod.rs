@@ -17,8 +17,9 @@ use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::pages::addresses::{self, in_query};
 use crate::pages::layout::{Page, Section};
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Heading, Tone, limited};
-use crate::registry::image::Platform;
+use crate::registry::image::{ImageName, Platform};
 use crate::registry::view::{Repository, View};
 use crate::trust::inspection::{READ_TIMEOUT, platform_name};
 use table::{Comparison, brief};
@@ -41,7 +42,9 @@ pub(super) async fn show(
     let image =
         Image::read(node, &repository, reference).await?.ok_or_else(|| freshness.missing(unknown(reference)))?;
     let nearby = NearbyImages::read(node, request, &repository, reference, image.digest).await?;
-    let other = if typed.is_empty() { nearby.previous.as_deref().unwrap_or_default() } else { typed };
+    let other =
+        if typed.is_empty() { nearby.previous.clone().unwrap_or_default() } else { reference_in(&repository, typed) };
+    let other = other.as_str();
     let title = format!("Comparison of {reference} in {repository}");
     let page = Page { freshness, ..Page::new(&title, Section::Repositories, &client) };
 
@@ -70,6 +73,13 @@ pub(super) async fn show(
         }
     };
     Ok(page.show(&content))
+}
+
+/// The tag or the digest in a text, which may be the whole name of an image in the repository.
+fn reference_in(repository: &Repository, text: &str) -> String {
+    let own = repository.name().as_str();
+    let name = text.parse::<ImageName>().ok().filter(|name| name.path == own || name.path_without_host() == own);
+    name.and_then(|name| name.pointer()).map_or_else(|| text.to_owned(), |pointer| pointer.to_string())
 }
 
 fn heading(repository: &Repository, references: &[&str]) -> Heading {
@@ -108,8 +118,7 @@ async fn differences(
         names: names.map(str::to_owned),
         address: format!("{address}{}", in_query(&platform)),
         platform,
-        paged: query(request, "list").unwrap_or_default().into_owned(),
-        skipped: addresses::skipped(request),
+        paging: Paging::of(request),
     };
 
     let view = View::of(request)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use crate::pages::addresses::{self, ROWS, in_query};
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Tone, limited};
 
 /// What all lists of a comparison share.
@@ -14,9 +14,7 @@ pub(super) struct Comparison {
     /// The platform that is compared; empty unless it was chosen from an index.
     pub(super) platform: String,
     pub(super) address: String,
-    /// The title of the list to which `skipped` applies.
-    pub(super) paged: String,
-    pub(super) skipped: usize,
+    pub(super) paging: Paging,
 }
 
 /// Something that two images have different values for. An image that does not have it has no values.
@@ -67,24 +65,19 @@ impl Comparison {
         name: impl Fn(&K) -> Markup,
         cells: impl Fn(&[Vec<V>; 2]) -> [Markup; 2],
     ) -> Markup {
-        let skipped = if self.paged == text.title && self.skipped < differences.len() { self.skipped } else { 0 };
-        let end = differences.len().min(skipped + ROWS);
+        let page = self.paging.of_list(text.title).find_in_fixed(differences);
         let head = html! { th { (text.column) } @for name in &self.names { th { (brief(name)) } } };
-        let rows = html! { @for Difference { key, sides } in &differences[skipped..end] { tr {
+        let rows = html! { @for Difference { key, sides } in page.rows(differences) { tr {
             td.wrap { (name(key)) }
             @let place = if sides.iter().any(Vec::is_empty) { "Only in" } else { "In" };
             @for ((values, cell), image) in sides.iter().zip(cells(sides)).zip(&self.names) {
                 @if values.is_empty() {
                     td.side.minor.muted { "–" }
                 } @else {
-                    td.side.wrap data-label={ (place) " " (plain_name(image)) ":" } { (cell) }
+                    td.side.wrap data-label={ (place) " " (ui::short_reference(image)) ":" } { (cell) }
                 }
             }
         } } };
-        let anchor = text.title.to_lowercase().replace(' ', "-");
-        let address = format!("{}&list={}&skip=", self.address, in_query(text.title));
-        let (previous, next) = addresses::neighbours(&address, skipped, end < differences.len());
-        let [previous, next] = [previous, next].map(|page| page.map(|page| format!("{page}#{anchor}")));
         let content = html! {
             @if !text.gaps.is_empty() { (ui::notice(Tone::Warning, &html! { @for gap in &text.gaps { p { (gap) } } })) }
             @if !differences.is_empty() {
@@ -92,14 +85,12 @@ impl Comparison {
             } @else if text.gaps.is_empty() {
                 p { "They are the same." }
             }
-            @if differences.len() > ROWS {
-                (ui::pager(format!("{} to {end} of {} differences", skipped + 1, differences.len()), previous, next))
-            }
+            (page.pager(&self.address, "differences"))
             @if let Some(remark) = &text.remark { small { (remark) } }
         };
         let of_platform = if self.platform.is_empty() { "" } else { " of " };
         let title = format!("{}{of_platform}{}", text.title, limited(&self.platform));
-        html! { div id=(anchor) { (ui::card(&title, &html! {}, &content)) } }
+        page.anchored(&ui::card(&title, &html! {}, &content))
     }
 }
 
@@ -135,14 +126,6 @@ fn common_ends(one: &str, other: &str) -> (usize, usize) {
 /// A tag, or the beginning of a digest.
 pub(super) fn brief(reference: &str) -> Markup {
     html! { @if reference.contains(':') { (ui::short(reference)) } @else { (reference) } }
-}
-
-/// As [`brief`], for an attribute.
-fn plain_name(reference: &str) -> String {
-    match reference.split_once(':') {
-        Some((algorithm, digits)) => format!("{algorithm}:{digits:.12}"),
-        None => reference.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -266,6 +266,10 @@ impl GapCounts {
 }
 
 impl Exposure {
+    /// The caveat for [`Self::is_only_tagged`].
+    pub(crate) const ONLY_TAGGED: &str =
+        "Only images with a tag were searched, because what runs is unknown or hidden from you.";
+
     pub(crate) fn affected_count(&self) -> u64 {
         self.affected.len() as u64 + self.omitted.affected
     }
@@ -328,9 +332,7 @@ impl Exposure {
     pub(crate) fn caveats(&self, question: &Question) -> Vec<String> {
         let mut lines = Vec::new();
         if self.is_only_tagged {
-            lines.push(
-                "Only images with a tag were searched, because what runs is unknown or hidden from you.".to_owned(),
-            );
+            lines.push(Self::ONLY_TAGGED.to_owned());
         }
         let unverified = self.unverified_count();
         if unverified > 0 {

@@ -3,7 +3,7 @@
 use flotilla_storage::StorageError;
 use roaring::RoaringBitmap;
 
-use super::answer::{AnswerPage, CommitMatch, ExposedImage, Exposure, GapKind, ReportMatch};
+use super::answer::{AnswerPage, CommitMatch, ExposedImage, Exposure, GapKind, OmittedImages, ReportMatch};
 use super::bases::{BaseMatch, WantedBases};
 use super::candidates::Candidate;
 use super::image::{ImageKey, IndexedImage, IndexedReport, Origin};
@@ -20,6 +20,16 @@ const TAGS_MAX: usize = 20;
 
 /// A page ends early once its images have this many matches.
 const PAGE_MATCHES_MAX: usize = 20_000;
+
+/// The verdicts on all candidates. Each list is in their order.
+pub(crate) struct Judgement<'a> {
+    /// The answer, with all images omitted.
+    pub(crate) counts: Exposure,
+    pub(crate) affected: Vec<&'a Candidate>,
+    pub(crate) unknown: Vec<&'a Candidate>,
+    unverified: Vec<&'a Candidate>,
+    matcher: Matcher<'a>,
+}
 
 /// A question, prepared for comparing many images with it.
 enum Matcher<'a> {
@@ -62,51 +72,80 @@ impl Verdict<'_> {
 impl<'a> Searcher<'a> {
     /// Judges all candidates, and lists those on the `page`.
     pub(crate) fn ask(&self, question: &'a Question, page: AnswerPage) -> Result<Exposure, StorageError> {
+        let judged = self.judge_all(question)?;
+        let explain_page = |candidates: &[&'a Candidate], skipped: usize, limit: usize| {
+            let mut images = Vec::new();
+            let mut matches = 0;
+            for candidate in candidates.iter().skip(skipped).take(limit) {
+                let image = self.explain(&judged, candidate)?;
+                matches += image.matches.len();
+                images.push(image);
+                if matches >= PAGE_MATCHES_MAX && !matches!(page, AnswerPage::Everything) {
+                    break;
+                }
+            }
+            Ok::<_, StorageError>(images)
+        };
+        let mut listed = Exposure::default();
+        match page {
+            AnswerPage::Affected { skipped, limit } => {
+                listed.affected = explain_page(&judged.affected, skipped, limit)?
+            }
+            AnswerPage::Unknown { skipped, limit } => listed.unknown = explain_page(&judged.unknown, skipped, limit)?,
+            AnswerPage::Everything => {
+                listed.affected = explain_page(&judged.affected, 0, usize::MAX)?;
+                listed.unknown = explain_page(&judged.unknown, 0, usize::MAX)?;
+                listed.unverified = explain_page(&judged.unverified, 0, usize::MAX)?;
+            }
+        }
+        let Exposure { affected, unknown, unverified, .. } = listed;
+        let mut answer = judged.counts;
+        answer.omitted.affected -= affected.len() as u64;
+        answer.omitted.unknown -= unknown.len() as u64;
+        answer.omitted.unverified -= unverified.len() as u64;
+        Ok(Exposure { affected, unknown, unverified, ..answer })
+    }
+
+    /// Judges all candidates, without describing any.
+    pub(crate) fn judge_all(&self, question: &'a Question) -> Result<Judgement<'a>, StorageError> {
         let matcher = self.matcher(question)?;
-        let mut answer = Exposure { warnings: self.warnings().to_vec(), ..Exposure::default() };
+        let mut counts = Exposure { warnings: self.warnings().to_vec(), ..Exposure::default() };
         if matches!(&matcher, Matcher::Base(bases) if !bases.is_known()) {
-            answer.warnings.push("no image that you may pull has or had this name".to_owned());
+            counts.warnings.push("no image that you may pull has or had this name".to_owned());
         }
         let mut oldest_ms = None::<u64>;
-        let mut matches = 0;
-        let mut running = 0;
+        let mut affected = Vec::new();
+        let mut unknown = Vec::new();
+        let mut unverified = Vec::new();
         for candidate in self.candidates() {
             let Some(verdict) = self.judge(candidate, &matcher)? else { continue };
-            answer.total += 1;
+            counts.total += 1;
             let Coverage { gap, best } = &verdict.coverage;
-            let (list, omitted, range) = if verdict.evidence.is_some() {
-                running += u64::from(candidate.runs());
-                let range = if let AnswerPage::Affected { skipped, limit } = page { (skipped, limit) } else { (0, 0) };
-                (&mut answer.affected, &mut answer.omitted.affected, range)
+            if verdict.evidence.is_some() {
+                affected.push(candidate);
             } else if let Some(gap) = gap {
-                answer.gaps.add(gap.kind);
-                let range = if let AnswerPage::Unknown { skipped, limit } = page { (skipped, limit) } else { (0, 0) };
-                (&mut answer.unknown, &mut answer.omitted.unknown, range)
+                counts.gaps.add(gap.kind);
+                unknown.push(candidate);
             } else {
                 let dated = || best.iter().filter(|report| !report.is_undated);
                 oldest_ms = dated().map(|report| report.knowledge_ms()).chain(oldest_ms).min();
-                answer.unknown_databases += u64::from(dated().any(|report| report.database_ms.is_none()));
-                answer.undated += u64::from(best.iter().any(|report| report.is_undated));
-                if best.iter().all(|report| report.is_verified()) {
-                    continue;
+                counts.unknown_databases += u64::from(dated().any(|report| report.database_ms.is_none()));
+                counts.undated += u64::from(best.iter().any(|report| report.is_undated));
+                if !best.iter().all(|report| report.is_verified()) {
+                    unverified.push(candidate);
                 }
-                (&mut answer.unverified, &mut answer.omitted.unverified, (0, 0))
-            };
-
-            let (skipped, limit) = range;
-            let is_on_page = *omitted >= skipped as u64 && list.len() < limit && matches < PAGE_MATCHES_MAX;
-            if is_on_page || matches!(page, AnswerPage::Everything) {
-                let image = self.with_verdict(candidate, verdict, &matcher)?;
-                matches += image.matches.len();
-                list.push(image);
-            } else {
-                *omitted += 1;
             }
         }
-        answer.is_only_tagged = self.candidates.is_only_tagged;
-        answer.running = self.candidates.tells_running.then_some(running);
-        answer.oldest_report = oldest_ms.map(rfc3339);
-        Ok(answer)
+        let running = affected.iter().filter(|candidate| candidate.runs()).count() as u64;
+        counts.running = self.candidates.tells_running.then_some(running);
+        counts.is_only_tagged = self.candidates.is_only_tagged;
+        counts.oldest_report = oldest_ms.map(rfc3339);
+        counts.omitted = OmittedImages {
+            affected: affected.len() as u64,
+            unknown: unknown.len() as u64,
+            unverified: unverified.len() as u64,
+        };
+        Ok(Judgement { counts, affected, unknown, unverified, matcher })
     }
 
     /// The names, tags and users of a candidate.
@@ -238,12 +277,13 @@ impl<'a> Searcher<'a> {
         }))
     }
 
-    fn with_verdict(
+    /// Describes a candidate with what was found in it. It is judged again, because the verdicts on all would take much memory.
+    pub(crate) fn explain(
         &self,
-        candidate: &Candidate,
-        verdict: Verdict<'a>,
-        matcher: &Matcher<'a>,
+        Judgement { matcher, .. }: &Judgement<'a>,
+        candidate: &'a Candidate,
     ) -> Result<ExposedImage, StorageError> {
+        let verdict = self.judge(candidate, matcher)?.unwrap_or_default();
         let mut image = self.describe(candidate)?;
         image.gap = verdict.coverage.gap.map(|gap| gap.reason);
         match (verdict.evidence, matcher) {

@@ -1,11 +1,13 @@
 //! The images that one search looks at: those that run, and those that have a tag.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use flotilla_raft::second_site::FollowRole;
 use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
+use serde::{Deserialize, Serialize};
 
 use super::image::ImageKey;
 use crate::documents::access::Permission;
@@ -13,6 +15,7 @@ use crate::http::freshness::Freshness;
 use crate::registry::image::Platform;
 use crate::registry::view::{View, is_in_path};
 use crate::trust::inspection::{Examiner, ImageWithTags, ImagesByTags};
+use crate::values::version::TagByVersion;
 
 /// The most tagged images of one search.
 const TAGGED_MAX: usize = 250_000;
@@ -67,9 +70,16 @@ pub(crate) struct Candidate {
     tagged: Option<(Arc<ImagesByTags>, usize)>,
 }
 
+/// The order of candidates: those that run by their names, and then the others by repository, the highest version first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum CandidateOrder {
+    Running(String),
+    Tagged(String, Reverse<TagByVersion>),
+}
+
 #[derive(Default)]
 pub(super) struct Candidates {
-    /// Those that run by their names, and then the others by repository, the highest version first.
+    /// Sorted by [`CandidateOrder`].
     pub(super) all: Vec<Candidate>,
     /// Why there may be more.
     pub(super) warnings: Vec<String>,
@@ -77,6 +87,8 @@ pub(super) struct Candidates {
     pub(super) tells_running: bool,
     /// Whether nothing is known about what runs.
     pub(super) is_only_tagged: bool,
+    /// Whether some tags could not be read. A warning says which.
+    pub(super) lacks_tags: bool,
 }
 
 impl Candidate {
@@ -92,6 +104,15 @@ impl Candidate {
     pub(crate) fn digest(&self) -> Option<Digest> {
         self.key.as_ref().map(|key| key.digest)
     }
+
+    pub(crate) fn order(&self) -> CandidateOrder {
+        if let Some(used) = &self.used {
+            return CandidateOrder::Running(used.name.clone());
+        }
+        let repository = self.key.as_ref().and_then(|key| key.repository.as_ref()).map_or("", RepositoryName::as_str);
+        let tag = self.tags().first().map_or("", Tag::as_str);
+        CandidateOrder::Tagged(repository.to_owned(), Reverse(TagByVersion::of(tag)))
+    }
 }
 
 impl Candidates {
@@ -106,7 +127,7 @@ impl Candidates {
         if is_behind_primary(examiner)? {
             warnings.push("this site is behind its primary, so it may lack recent images and scans".to_owned());
         }
-        let mut candidates = Self { all: Vec::new(), warnings, tells_running, is_only_tagged };
+        let mut candidates = Self { all: Vec::new(), warnings, tells_running, is_only_tagged, lacks_tags: false };
         images.retain(|used| used.repository.as_ref().map_or(path.is_empty(), |name| is_in_path(name, &path)));
         if !is_only_running || !view.client().may(Permission::Audit, None) {
             let before = images.len();
@@ -137,8 +158,9 @@ impl Candidates {
         }
         for repository in view.repositories_in(path)? {
             if self.all.len() >= TAGGED_MAX {
-                self.warnings
-                    .push(format!("there are too many images: the search ends before {repository}, so name a path"));
+                self.warn_of_tags(format!(
+                    "there are too many images: the search ends before {repository}, so name a path"
+                ));
                 break;
             }
             // One damaged repository must not take the results for all others with it.
@@ -146,12 +168,12 @@ impl Candidates {
                 Ok(tagged) => tagged,
                 Err(error) => {
                     tracing::warn!(%repository, %error, "cannot read the tags of a repository");
-                    self.warnings.push(format!("the tags of {repository} cannot be read"));
+                    self.warn_of_tags(format!("the tags of {repository} cannot be read"));
                     continue;
                 }
             };
             if !tagged.is_complete {
-                self.warnings.push(format!("{repository} has too many tags to search them all"));
+                self.warn_of_tags(format!("{repository} has too many tags to search them all"));
             }
             let mut by_version: Vec<(usize, &ImageWithTags)> = tagged.images.iter().enumerate().collect();
             by_version.sort_unstable_by_key(|(_, image)| image.place_by_version);
@@ -165,6 +187,11 @@ impl Candidates {
             }
         }
         Ok(())
+    }
+
+    fn warn_of_tags(&mut self, warning: String) {
+        self.lacks_tags = true;
+        self.warnings.push(warning);
     }
 }
 

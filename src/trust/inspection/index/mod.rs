@@ -24,19 +24,20 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_storage::{BlobStore, Digest, StorageError};
+use flotilla_storage::{BlobStore, Digest};
 use indexmap::IndexMap;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::{Examiner, Inspector, READ_TIMEOUT};
+use super::{Inspector, READ_TIMEOUT};
 use crate::http::error::HttpError;
 use crate::http::record::RequestMetrics;
 use crate::process::config::Config;
 use crate::registry::view::{Repository, View};
 pub(crate) use answer::{AnswerPage, BaseImage, ExposedImage, Exposure, GapCounts, GapKind, Lineage, ReportMatch};
+pub(crate) use asking::Judgement;
 use candidates::Candidates;
 pub(crate) use candidates::{ImagesInUse, SearchScope, UsedImage};
 use changes::Touched;
@@ -47,8 +48,8 @@ use image::ImageKey;
 pub(crate) use question::{CommitQuestion, Question};
 pub(crate) use searcher::Searcher;
 
-/// How long the page of an image waits for the latest changes to be indexed, and then for its own configuration.
-const LINEAGE_WAIT: Duration = Duration::from_secs(1);
+/// How long a request waits for the latest changes to be indexed, and the page of an image then for its own configuration.
+const CHANGES_WAIT: Duration = Duration::from_secs(1);
 
 /// A search only waits for tagged images if it lacks at most this many. It always waits for those that run.
 const FEW_MAX: usize = 200;
@@ -131,12 +132,18 @@ impl ImageIndex {
         let client_view = view.clone();
         let listed = self.0.inspector.examine(view, READ_TIMEOUT, move |examiner| {
             let candidates = Candidates::read(examiner, &client_view, scope)?;
-            let lacking = index.lacking(examiner, &candidates)?;
-            Ok((candidates, lacking))
+            let contents = index.contents().read();
+            let touched = Touched::since(examiner, contents.position)?;
+            let has_news = !touched.images.is_empty() || !contents.changed.is_empty();
+            let lacking = lacking(&contents, &touched, &candidates, examiner.shared.consensus.now_ms());
+            Ok((candidates, lacking, has_news))
         });
-        let (candidates, lacking) = listed.await?;
+        let (candidates, lacking, has_news) = listed.await?;
         if !lacking.is_empty() {
             self.wait_for(lacking, wait).await;
+        } else if has_news {
+            // A base need not be a candidate: it may have no tag, or be in another path.
+            self.wait_for(Vec::new(), wait.min(CHANGES_WAIT)).await;
         }
         self.with_searcher(view, candidates, work).await
     }
@@ -151,11 +158,11 @@ impl ImageIndex {
         repository: &Repository,
         digest: Digest,
     ) -> Result<Option<(Lineage, bool)>, HttpError> {
-        self.wait_for(Vec::new(), LINEAGE_WAIT).await;
+        self.wait_for(Vec::new(), CHANGES_WAIT).await;
         let key = ImageKey { repository: Some(repository.name().clone()), digest };
         // This may wait for files, so it must not hold the lock of the contents.
         let read =
-            self.0.inspector.examine(view, LINEAGE_WAIT, move |examiner| Ok((examiner.read_manifests(&key)?, key)));
+            self.0.inspector.examine(view, CHANGES_WAIT, move |examiner| Ok((examiner.read_manifests(&key)?, key)));
         let (image, key) = read.await?;
         self.with_searcher(view, Candidates::default(), move |searcher| Ok(searcher.lineage(&key, &image)?)).await
     }
@@ -180,32 +187,6 @@ impl ImageIndex {
         self.0.file.contents()
     }
 
-    /// The candidates that are worth waiting for, each with whether it runs.
-    fn lacking(&self, examiner: &Examiner, candidates: &Candidates) -> Result<Vec<(ImageKey, bool)>, StorageError> {
-        let contents = self.contents().read();
-        let touched = Touched::since(examiner, contents.position)?;
-        let now_ms = examiner.shared.consensus.now_ms();
-        let mut running = Vec::new();
-        let mut tagged = Vec::new();
-        for candidate in &candidates.all {
-            let Some(key) = &candidate.key else { continue };
-            let current = contents.images.get(key).filter(|image| image.reports.is_some() && touched.spares(image));
-            if candidate.runs() {
-                if current.is_none_or(|image| image.should_renew_run(now_ms)) {
-                    running.push((key.clone(), true));
-                }
-            } else if current.is_none() && tagged.len() <= FEW_MAX && !contents.has_left_out(key) {
-                tagged.push((key.clone(), false));
-            }
-        }
-        if tagged.len() > FEW_MAX {
-            tagged.clear();
-        }
-        // The worker takes the last one first.
-        tagged.append(&mut running);
-        Ok(tagged)
-    }
-
     /// Waits until the worker has read these images, and those that have changed unless they are many.
     async fn wait_for(&self, images: Vec<(ImageKey, bool)>, limit: Duration) {
         let ticket = {
@@ -222,4 +203,27 @@ impl ImageIndex {
         let Ok(_place) = self.0.waiting.try_acquire() else { return };
         let _ = tokio::time::timeout(limit, self.0.served.subscribe().wait_for(|served| *served >= ticket)).await;
     }
+}
+
+/// The candidates that are worth waiting for, each with whether it runs.
+fn lacking(contents: &IndexContents, touched: &Touched, candidates: &Candidates, now_ms: u64) -> Vec<(ImageKey, bool)> {
+    let mut running = Vec::new();
+    let mut tagged = Vec::new();
+    for candidate in &candidates.all {
+        let Some(key) = &candidate.key else { continue };
+        let current = contents.images.get(key).filter(|image| image.reports.is_some() && touched.spares(image));
+        if candidate.runs() {
+            if current.is_none_or(|image| image.should_renew_run(now_ms)) {
+                running.push((key.clone(), true));
+            }
+        } else if current.is_none() && tagged.len() <= FEW_MAX && !contents.has_left_out(key) {
+            tagged.push((key.clone(), false));
+        }
+    }
+    if tagged.len() > FEW_MAX {
+        tagged.clear();
+    }
+    // The worker takes the last one first.
+    tagged.append(&mut running);
+    tagged
 }

@@ -98,6 +98,11 @@ impl<'a> Searcher<'a> {
         &self.candidates.warnings
     }
 
+    /// Whether nothing is known about what runs, so that only images with a tag are searched.
+    pub(crate) fn is_only_tagged(&self) -> bool {
+        self.candidates.is_only_tagged
+    }
+
     /// The repositories of the candidates whose newest release has a wanted description. Also returns whether all
     /// descriptions were known.
     pub(crate) fn described(
@@ -105,7 +110,7 @@ impl<'a> Searcher<'a> {
         is_wanted: impl Fn(&RepositoryName, &str) -> bool,
     ) -> Result<(HashSet<RepositoryName>, bool), StorageError> {
         let mut found = HashSet::new();
-        let mut is_complete = true;
+        let mut is_complete = !self.candidates.lacks_tags;
         for candidate in self.candidates().iter().filter(|candidate| !candidate.tags().is_empty()) {
             let Some(key @ ImageKey { repository: Some(name), digest }) = &candidate.key else { continue };
             let Some(image) = self.contents.images.get(key) else {
@@ -146,7 +151,12 @@ impl<'a> Searcher<'a> {
             return Ok(Err(Gap::not_indexed()));
         };
         let machines = candidate.used.as_ref().map_or(&[][..], |used| &used.machines);
-        let platforms = platforms_that_matter(&image.platforms, machines, !candidate.tags().is_empty());
+        let platforms = if candidate.runs() && machines.is_empty() {
+            // The machines could not be listed, so new pods may get any platform.
+            (0..image.platforms.len()).collect()
+        } else {
+            platforms_that_matter(&image.platforms, machines, !candidate.tags().is_empty())
+        };
         let mut visible = Vec::new();
         for report in reports {
             // An index can name a manifest of another team, which the scanner has scanned there.
