@@ -10,7 +10,7 @@ use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::{Excerpt, Topic, badges, documents, parameter};
+use super::{Topic, badges, documents, parameter};
 use crate::documents::access::Permission;
 use crate::documents::account::{Robot, RobotToken, User};
 use crate::documents::in_force::{InForce, Versioned};
@@ -19,6 +19,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::addresses::{in_query, of_team, public_url};
+use crate::pages::paging::Paging;
 use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::view::View;
@@ -56,13 +57,23 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let asked = parameter(&request, "kind").map(|text| DocumentKind::from_text(&text));
     let first_filled = KINDS.into_iter().find(|kind| found.count(*kind) > 0);
     let kind = asked.filter(|kind| KINDS.contains(kind)).or(first_filled).unwrap_or(DocumentKind::User);
-    let address = format!("{}&skip=", address_of(kind, &search));
+    let address = address_of(kind, &search);
+    let paging = Paging::of(&request);
     let now_ms = node.consensus.now_ms();
     let list = match kind {
         _ if found.count(kind) == 0 => nothing(kind, &search, &public_url(&request)),
-        DocumentKind::Robot => robots(&Excerpt::of(&found.robots, &request, &address), is_admin, now_ms),
-        DocumentKind::Issuer => issuers(&Excerpt::of(&found.issuers, &request, &address), now_ms),
-        _ => users(&Excerpt::of(&found.users, &request, &address), is_admin, now_ms),
+        DocumentKind::Robot => {
+            let page = paging.find(&found.robots, |robot| robot.content.name.clone());
+            html! { (robots(page.rows(&found.robots), is_admin, now_ms)) (page.pager(&address, "robots")) }
+        }
+        DocumentKind::Issuer => {
+            let page = paging.find(&found.issuers, |issuer| issuer.content.name.clone());
+            html! { (issuers(page.rows(&found.issuers), now_ms)) (page.pager(&address, "issuers")) }
+        }
+        _ => {
+            let page = paging.find(&found.users, |user| user.content.name.clone());
+            html! { (users(page.rows(&found.users), is_admin, now_ms)) (page.pager(&address, "users")) }
+        }
     };
     // Until somebody has chosen a list, the filter looks in all.
     let chosen = if asked.is_some() { Some(kind) } else { None };
@@ -106,6 +117,9 @@ impl MatchingAccounts {
         users.retain(|user| matches(&user.content.name, &user.content.groups, None));
         robots.retain(|robot| matches(&robot.content.name, &robot.content.groups, robot.content.team.as_deref()));
         issuers.retain(|issuer| wanted.is_in([issuer.content.name.as_str()]));
+        users.sort_by_cached_key(|user| user.content.name.clone());
+        robots.sort_by_cached_key(|robot| robot.content.name.clone());
+        issuers.sort_by_cached_key(|issuer| issuer.content.name.clone());
         Ok(Self { users, robots, issuers, unreadable })
     }
 
@@ -161,10 +175,10 @@ fn nothing(kind: DocumentKind, search: &str, url: &str) -> Markup {
     ui::empty(icon, format!("There are no {kind}s yet"), &html! { p { (advice) } (ui::flotilla_command(url, command)) })
 }
 
-fn users(excerpt: &Excerpt<'_, Versioned<User>>, is_admin: bool, now_ms: u64) -> Markup {
+fn users(shown: &[Versioned<User>], is_admin: bool, now_ms: u64) -> Markup {
     let head = html! { th { "User" } @if is_admin { th { "Groups" } } th { "Changed" } };
     let rows = html! {
-        @for user in excerpt.rows {
+        @for user in shown {
             tr {
                 td.name { (Icon::User) " " strong { (user.content.name) } }
                 @if is_admin { td.wrap { @if !user.content.groups.is_empty() { (badges(&user.content.groups)) } } }
@@ -172,13 +186,13 @@ fn users(excerpt: &Excerpt<'_, Versioned<User>>, is_admin: bool, now_ms: u64) ->
             }
         }
     };
-    html! { (ui::flowing_table("Users", &head, &rows)) (excerpt.pager) }
+    ui::flowing_table("Users", &head, &rows)
 }
 
-fn robots(excerpt: &Excerpt<'_, Versioned<Robot>>, is_admin: bool, now_ms: u64) -> Markup {
+fn robots(shown: &[Versioned<Robot>], is_admin: bool, now_ms: u64) -> Markup {
     let head = html! { th { "Robot" } @if is_admin { th { "Team or groups" } } th { "Tokens" } th { "Changed" } };
     let rows = html! {
-        @for robot in excerpt.rows {
+        @for robot in shown {
             tr {
                 td.name { (Icon::Robot) " " strong { (robot.content.name) } }
                 @if is_admin { td.wrap { (membership(&robot.content)) } }
@@ -187,7 +201,7 @@ fn robots(excerpt: &Excerpt<'_, Versioned<Robot>>, is_admin: bool, now_ms: u64) 
             }
         }
     };
-    html! { (ui::flowing_table("Robots", &head, &rows)) (excerpt.pager) }
+    ui::flowing_table("Robots", &head, &rows)
 }
 
 fn membership(robot: &Robot) -> Markup {
@@ -221,10 +235,10 @@ fn expiry(token: &RobotToken, now: Duration) -> Markup {
     }
 }
 
-fn issuers(excerpt: &Excerpt<'_, Versioned<Issuer>>, now_ms: u64) -> Markup {
+fn issuers(shown: &[Versioned<Issuer>], now_ms: u64) -> Markup {
     let head = html! { th { "Issuer" } th { "Used for" } th { "Audience" } th { "Changed" } };
     let rows = html! {
-        @for issuer in excerpt.rows {
+        @for issuer in shown {
             tr {
                 td.name {
                     (documents::link(DocumentKind::Issuer, &issuer.content.name))
@@ -236,5 +250,5 @@ fn issuers(excerpt: &Excerpt<'_, Versioned<Issuer>>, now_ms: u64) -> Markup {
             }
         }
     };
-    html! { (ui::flowing_table("Issuers", &head, &rows)) (excerpt.pager) }
+    ui::flowing_table("Issuers", &head, &rows)
 }

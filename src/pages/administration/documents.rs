@@ -5,7 +5,7 @@ use flotilla_raft::{DocumentKind, DocumentName, DocumentVersion, Registry};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::{parameter, range, sentence, with_code};
+use super::{parameter, sentence, with_code};
 use crate::documents::account::is_account;
 use crate::documents::content::DocumentContent;
 use crate::documents::issuer::login_note;
@@ -14,7 +14,8 @@ use crate::documents::revocations::shown_text;
 use crate::documents::source::{source_in, without_source};
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::node::Node;
-use crate::pages::addresses::{ROWS, in_query, neighbours, public_url, skipped};
+use crate::pages::addresses::{in_query, public_url};
+use crate::pages::paging::{ListPage, Paging};
 use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Heading, Icon, Tone};
 
@@ -41,24 +42,20 @@ pub(super) fn link(kind: DocumentKind, name: &str) -> Markup {
 pub(super) async fn list(node: &Node, registry: Registry, request: &HttpRequest) -> Result<Markup, HttpError> {
     let kind = parameter(request, "kind").unwrap_or_default();
     let search = parameter(request, "search").unwrap_or_default();
-    let start = skipped(request);
+    let paging = Paging::of(request).of_list("Documents");
     let wanted_kind = kind.clone();
     let wanted = search.clone();
     let in_force = node.documents.clone();
     let revision = node.consensus.applied_index();
-    let mut rows = blocking_http(move || {
+    let (rows, page) = blocking_http(move || {
         let policies = in_force.policies_at(&registry, revision)?;
-        read_rows(&registry, &policies, &wanted_kind, &wanted, start)
+        read_rows(&registry, &policies, &wanted_kind, &wanted, &paging)
     })
     .await?;
 
-    let address = format!("/ui/rules?kind={}&search={}&skip=", in_query(&kind), in_query(&search));
-    let (previous, next) = neighbours(&address, start, rows.len() > ROWS);
-    let anchored = |address: String| address + "#documents";
-    rows.truncate(ROWS);
-    let summary = format!("Documents {}", range(start, start + rows.len()));
+    let address = format!("/ui/rules?kind={}&search={}", in_query(&kind), in_query(&search));
     let apply = ui::flotilla_command(&public_url(request), "apply --file FILE");
-    let is_everything = kind.is_empty() && search.is_empty() && start == 0;
+    let is_everything = kind.is_empty() && search.is_empty();
     Ok(html! {
         h2 #documents { "Documents" }
         @if rows.is_empty() && is_everything {
@@ -69,49 +66,47 @@ pub(super) async fn list(node: &Node, registry: Registry, request: &HttpRequest)
         } @else {
             (filter(&kind, &search))
             (table(&rows, node.consensus.now_ms()))
-            (ui::pager(summary, previous.map(anchored), next.map(anchored)))
+            (page.footer(&address, "document", "documents"))
         }
     })
 }
 
-/// The rows of a page, and one more if there is a next page. Reads no document after that. Does blocking I/O.
+/// The rows of a page. Does blocking I/O.
 fn read_rows(
     registry: &Registry,
     policies: &[Policy],
     kind: &str,
     search: &str,
-    start: usize,
-) -> Result<Vec<DocumentRow>, StorageError> {
+    paging: &Paging,
+) -> Result<(Vec<DocumentRow>, ListPage), StorageError> {
     let mut names = registry.document_names()?;
     names.retain(|name| !is_account(name) && (kind.is_empty() || name.kind_text() == kind));
-    let mut rows = Vec::new();
-    let mut to_skip = start;
+    let policy_of = |name: &DocumentName| {
+        policies.iter().find(|policy| name.kind() == DocumentKind::Policy && policy.name == name.name())
+    };
     let wanted = SearchTerms::of(search);
+    let mut found = Vec::new();
     for name in names {
-        let is_policy = name.kind() == DocumentKind::Policy;
-        let policy = if is_policy { policies.iter().find(|policy| policy.name == name.name()) } else { None };
-        if !wanted.is_in([name.as_str()]) && !policy.is_some_and(|policy| has_setting(policy, search)) {
-            continue;
-        }
-        let Some((_, version)) = registry.document_version(&name, None)? else { continue };
-        let Some(text) = &version.text else { continue };
-        if to_skip > 0 {
-            to_skip -= 1;
-            continue;
-        }
-        let source = source_in(&name, text);
-        rows.push(DocumentRow {
-            name,
-            source,
-            time_ms: version.time_ms,
-            actor: version.actor,
-            reach: policy.map(reach),
-        });
-        if rows.len() > ROWS {
-            break;
+        let is_wanted = wanted.is_in([name.as_str()]) || policy_of(&name).is_some_and(|it| has_setting(it, search));
+        if is_wanted && registry.document_version(&name, None)?.is_some_and(|(_, version)| version.text.is_some()) {
+            found.push(name);
         }
     }
-    Ok(rows)
+    found.sort();
+    let page = paging.find(&found, DocumentName::clone);
+    let mut rows = Vec::new();
+    for name in page.rows(&found) {
+        let Some((_, version)) = registry.document_version(name, None)? else { continue };
+        let Some(text) = &version.text else { continue };
+        rows.push(DocumentRow {
+            name: name.clone(),
+            source: source_in(name, text),
+            time_ms: version.time_ms,
+            actor: version.actor,
+            reach: policy_of(name).map(reach),
+        });
+    }
+    Ok((rows, page))
 }
 
 /// Whether a text is the mode of a policy, or one of its namespaces. A policy for all namespaces would match any text, so it has

@@ -7,13 +7,14 @@ use flotilla_raft::DocumentKind;
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::{Excerpt, Topic, documents, lag, sentence, with_code, with_full_stop};
+use super::{Topic, documents, lag, sentence, with_code, with_full_stop};
 use crate::api::hooks::statuses;
 use crate::documents::hook::{Destination, Hook, HookFormat};
 use crate::events::hooks::{HookStatus, filter_mismatch};
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::view::View;
 
@@ -23,10 +24,11 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let freshness = node.catch_up().await?;
     let registry = View::of(&request)?.everything()?;
     let mut statuses = statuses(&node, node.consensus.applied_index()).await?;
-    statuses.sort_by_key(|status| status.trouble().is_empty());
+    let order = |status: &HookStatus| (status.trouble().is_empty(), status.name.clone());
+    statuses.sort_by_cached_key(order);
 
-    let excerpt = Excerpt::of(&statuses, &request, "/ui/hooks?skip=");
-    let shown = Vec::from_iter(excerpt.rows.iter().map(|status| status.name.clone()));
+    let page = Paging::of(&request).find(&statuses, order);
+    let shown = Vec::from_iter(page.rows(&statuses).iter().map(|status| status.name.clone()));
     let in_force = node.documents.clone();
     let (hooks, mismatches) = blocking_http(move || {
         let hooks = in_force.hooks(&registry)?;
@@ -42,7 +44,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let hook_of = |name: &str| hooks.iter().map(|(_, hook)| &*hook.content).find(|hook| hook.name == name);
     let head = html! { th { "Hook" } th { "State" } th { "Lag" } th { "Last error" } };
     let rows = html! {
-        @for status in excerpt.rows {
+        @for status in page.rows(&statuses) {
             (row(status, hook_of(&status.name), mismatches.get(&status.name).map(String::as_str), node.consensus.now_ms()))
         }
     };
@@ -52,7 +54,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         } @else {
             p.muted { "Hooks tell other services about pushes, deletions and blocks. Events wait while a receiver fails." }
             (ui::flowing_table("Hooks", &head, &rows))
-            (excerpt.pager)
+            (page.pager("/ui/hooks", "hooks"))
         }
     };
     Ok(Topic::Hooks.show(&client, freshness, &content))

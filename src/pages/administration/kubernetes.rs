@@ -4,10 +4,11 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::DocumentKind;
 use maud::{Markup, html};
 
-use super::{Excerpt, Topic, documents};
+use super::{Topic, documents};
 use crate::http::error::HttpError;
 use crate::http::request::client;
 use crate::node::Node;
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::other_clusters::{Reporter, ReportingCluster};
 
@@ -16,12 +17,12 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let client = client(&request)?;
     let freshness = node.catch_up().await?;
     let mut clusters = Vec::from_iter(node.maintenance.reporters().current().await?.iter().map(Reporter::status));
-    clusters.sort_by_key(|cluster| !cluster.silent);
+    clusters.sort_by_cached_key(|cluster| (!cluster.silent, cluster.name.clone()));
     let silent = clusters.iter().filter(|cluster| cluster.silent).count();
 
-    let excerpt = Excerpt::of(&clusters, &request, "/ui/clusters?skip=");
+    let page = Paging::of(&request).find(&clusters, |cluster| (!cluster.silent, cluster.name.clone()));
     let head = html! { th { "Cluster" } th { "State" } th { "Last report" } th.number { "Images in use" } };
-    let rows = html! { @for cluster in excerpt.rows { (row(cluster, node.consensus.now_ms())) } };
+    let rows = html! { @for cluster in page.rows(&clusters) { (row(cluster, node.consensus.now_ms())) } };
     let content = html! {
         @if silent > 0 { (silence(silent)) }
         @if node.workloads.is_connected() {
@@ -34,7 +35,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
             (nothing())
         } @else {
             (ui::flowing_table("Clusters that report", &head, &rows))
-            (excerpt.pager)
+            (page.pager("/ui/clusters", "clusters"))
         }
     };
     Ok(Topic::Kubernetes.show(&client, freshness, &content))

@@ -16,7 +16,6 @@ use std::time::Duration;
 use actix_web::{HttpRequest, HttpResponse, web};
 use maud::{Markup, html};
 
-use super::addresses::{ROWS, neighbours, skipped};
 use super::layout::{Live, Page, Section};
 use super::ui::{self, Heading, Tab};
 use crate::access::Client;
@@ -78,30 +77,6 @@ impl Topic {
         };
         Page { freshness, live, ..Page::new(name, Section::Administration, client) }.show(&content)
     }
-}
-
-/// The rows of one page of a list, and the links to the other pages.
-struct Excerpt<'a, T> {
-    rows: &'a [T],
-    pager: Markup,
-}
-
-impl<'a, T> Excerpt<'a, T> {
-    /// The page that a request asks for. `address` ends with `skip=`.
-    fn of(all: &'a [T], request: &HttpRequest, address: &str) -> Self {
-        // A list may have shrunk since the link was made.
-        let start = skipped(request).min(all.len().saturating_sub(1) / ROWS * ROWS);
-        let end = all.len().min(start + ROWS);
-        let (previous, next) = neighbours(address, start, end < all.len());
-        let summary = format!("{} of {}", range(start, end), ui::number(all.len() as u64));
-        let pager = html! { @if all.len() > ROWS { (ui::pager(summary, previous, next)) } };
-        Self { rows: &all[start..end], pager }
-    }
-}
-
-/// The rows from one index to another, as in `51 to 100`.
-fn range(start: usize, end: usize) -> String {
-    format!("{} to {}", ui::number(start as u64 + 1), ui::number(end as u64))
 }
 
 /// A parameter without the spaces around it; `None` if it is empty, as forms send it.

@@ -4,7 +4,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use flotilla_raft::RepositoryName;
 use maud::{Markup, html};
 
-use super::{Excerpt, Topic, parameter, sentence, with_code};
+use super::{Topic, parameter, sentence, with_code};
 use crate::access::Client;
 use crate::admission::workloads::{Patience, RunningImage, RunningImages};
 use crate::documents::access::Permission;
@@ -14,6 +14,7 @@ use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::addresses::{in_query, of_image};
 use crate::pages::affected::AnswerQuery;
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::other_clusters::Reporter;
 use crate::registry::view::View;
@@ -35,8 +36,8 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let knows_cluster = node.workloads.is_connected() || !clusters.is_empty();
     let found = match node.workloads.images(&[], only.as_deref(), None).await {
         Ok(found) => {
-            let address = format!("/ui/running?cluster={}&skip=", in_query(only.as_deref().unwrap_or_default()));
-            images(&found, &Excerpt::of(&found.images, &request, &address), &client)
+            let address = format!("/ui/running?cluster={}", in_query(only.as_deref().unwrap_or_default()));
+            images(&found, &Paging::of(&request), &address, &client)
         }
         Err(error) if knows_cluster => ui::note(Tone::Warning, sentence(&error.message())),
         Err(error) => {
@@ -92,10 +93,16 @@ fn cluster_form(clusters: &[Reporter], only: Option<&str>) -> Markup {
 }
 
 /// The images that need attention come first.
-fn images(found: &RunningImages, excerpt: &Excerpt<'_, RunningImage>, client: &Client) -> Markup {
+fn images(found: &RunningImages, paging: &Paging, address: &str, client: &Client) -> Markup {
+    let order = |image: &&RunningImage| {
+        (image.blocked_pods.is_empty(), image.would_start, image.cluster.clone(), image.image.clone())
+    };
+    let mut sorted = Vec::from_iter(&found.images);
+    sorted.sort_by_cached_key(order);
+    let page = paging.find(&sorted, order);
     let is_fine = found.would_start == found.images.len() && found.blocked_pods == 0;
     let head = html! { th { "Image" } th { "If it had to start again" } th { "Used by" } };
-    let rows = html! { @for image in excerpt.rows { (image_row(image, client)) } };
+    let rows = html! { @for image in page.rows(&sorted) { (image_row(image, client)) } };
     html! {
         (ui::note(if is_fine { Tone::Good } else { Tone::Warning }, html! { strong { (found.summary()) } }))
         @for warning in &found.warnings { (ui::note(Tone::Warning, sentence(warning))) }
@@ -103,7 +110,7 @@ fn images(found: &RunningImages, excerpt: &Excerpt<'_, RunningImage>, client: &C
             (ui::empty(Icon::Image, "No images are known to run", &html! { p { "The images of pods and workloads appear here." } }))
         } @else {
             (ui::flowing_table("Images that run", &head, &rows))
-            (excerpt.pager)
+            (page.pager(address, "images"))
         }
         small {
             @if !found.platforms.is_empty() { "Platforms in use: " (found.platforms.join(", ")) ". " }

@@ -5,7 +5,7 @@ use chaos_tests::client::{Client, Way};
 use chaos_tests::image::Image;
 use chaos_tests::wait::until_ok;
 
-use super::page;
+use super::{neighbour, page};
 use crate::access::on_protected;
 use crate::fixture::{SOON, add};
 
@@ -82,7 +82,7 @@ async fn only_administrators_see_groups(root: &Client, auditor: &Client) -> Resu
     root.apply(&Vec::from_iter(robots).join("---\n")).await?;
     let first = page(root, "/ui/accounts?search=builders", 200).await?;
     ensure!(first.contains("1 to 50 of 51") && !first.contains("job-50"), "{first}");
-    let second = page(root, "/ui/accounts?kind=robot&skip=50", 200).await?;
+    let second = page(root, &neighbour(&first, "next")?, 200).await?;
     ensure!(second.contains("job-50") && second.contains("builders") && !second.contains("job-49"), "{second}");
 
     let listed = page(auditor, "/ui/accounts?kind=robot", 200).await?;
@@ -99,8 +99,8 @@ async fn documents_are_paged(root: &Client) -> Result<()> {
     root.apply(&Vec::from_iter(clusters).join("---\n")).await?;
     let first = page(root, "/ui/rules?kind=cluster", 200).await?;
     ensure!(first.contains("cluster/edge-49") && !first.contains("cluster/edge-50"), "{first}");
-    ensure!(first.contains("skip=50#documents"), "{first}");
-    let second = page(root, "/ui/rules?search=EDGE&skip=50", 200).await?;
+    ensure!(first.contains("#documents\">Next page"), "{first}");
+    let second = page(root, &neighbour(&page(root, "/ui/rules?search=EDGE", 200).await?, "next")?, 200).await?;
     ensure!(second.contains("cluster/edge-50") && !second.contains("Next page"), "{second}");
     let clusters = page(root, "/ui/clusters", 200).await?;
     ensure!(clusters.contains("51 clusters are silent"), "{clusters}");
