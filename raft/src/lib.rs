@@ -25,6 +25,7 @@ pub mod json;
 pub mod level;
 mod linked_file;
 pub mod machine;
+pub mod marks;
 mod member;
 mod named_enum;
 pub mod names;

@@ -50,7 +50,7 @@ impl Drop for OpenReceipt<'_> {
 }
 
 /// Frequent commands that change no tag, manifest or document.
-fn is_bookkeeping(command: &Command) -> bool {
+pub(crate) fn is_bookkeeping(command: &Command) -> bool {
     matches!(
         command,
         Command::LinkBlob { .. }

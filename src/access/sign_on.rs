@@ -44,7 +44,7 @@ pub(crate) struct Begun {
     nonce: String,
     verifier: String,
     /// The page to show afterwards.
-    next: String,
+    pub(crate) next: String,
     expires_ms: u64,
 }
 

@@ -49,12 +49,3 @@ pub(crate) async fn preview(
         node.maintenance.deletion_warnings(&view, Repository::of(request)?.name(), deletion).await?;
     Ok(DeletionPreview { warnings, frees: Some(freed) })
 }
-
-/// The warnings of a [`preview`].
-pub(crate) async fn warnings(
-    node: &Node,
-    request: &HttpRequest,
-    deletion: PlannedDeletion,
-) -> Result<Vec<String>, HttpError> {
-    Ok(preview(node, request, deletion).await?.warnings)
-}

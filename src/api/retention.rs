@@ -173,7 +173,7 @@ async fn preview(
 }
 
 /// What the rules would delete after a change of documents. The client must be allowed to know that for these paths.
-pub(crate) async fn plan_after(
+async fn plan_after(
     node: &Node,
     documents: Vec<Document>,
     deleted: Vec<DocumentName>,
@@ -184,6 +184,20 @@ pub(crate) async fn plan_after(
     let _turn = fairness::turn().await?;
     let expired = node.maintenance.expired_if(rules.clone(), PLAN_MAX, true).await;
     plan_of(node, rules, expired.map_err(|error| explained(error, within))?, scans, within).await
+}
+
+/// The rules after a change of documents, and up to `limit` of the tags and of the images that they would delete. The client
+/// must be allowed to know that for these paths.
+pub(crate) async fn expired_after(
+    node: &Node,
+    documents: Vec<Document>,
+    within: &Paths,
+    limit: usize,
+) -> Result<(Arc<RetentionRules>, Expired), HttpError> {
+    let rules = rules_for(node, documents, Vec::new(), Some(within)).await?;
+    let _turn = fairness::turn().await?;
+    let expired = node.maintenance.expired_if(rules.clone(), limit, true).await;
+    Ok((rules, expired.map_err(|error| explained(error, Some(within)))?))
 }
 
 /// Why there is no plan. Owners get no details, which name Kubernetes clusters and the documents of others.

@@ -25,6 +25,13 @@ pub(crate) struct TeamMember {
     pub(crate) repositories: Vec<String>,
 }
 
+impl TeamMember {
+    /// What the rule allows, and where, as in `push pay/app pay/web`.
+    pub(crate) fn permission(&self) -> String {
+        format!("{} {}", self.may, self.repositories.join(" "))
+    }
+}
+
 /// The members in a team's access document, in the order of the text. A client appears once for each rule that names it.
 ///
 /// # Errors

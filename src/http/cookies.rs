@@ -27,6 +27,11 @@ impl Cookie {
         Self { name: "flotilla-claims", ..Self::session(url) }
     }
 
+    /// The cookie that changes whenever this browser gets a personal token.
+    pub(crate) fn last_token(url: &str) -> Self {
+        Self { name: "flotilla-last-token", ..Self::session(url) }
+    }
+
     /// The prefix of the name. With `__Host-`, browsers let neither other hosts of the domain nor plain HTTP set the
     /// cookie.
     fn prefix(self) -> &'static str {

@@ -208,8 +208,8 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/login/callback/{issuer}", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/logout", CaughtUp, &[("POST", OPEN)]).personal(),
         Resource::new("/ui/account", CaughtUp, &[("GET", OPEN)]).personal(),
-        Resource::new("/ui/account/revoke", CaughtUp, &[("POST", OPEN)]).personal(),
-        Resource::new("/ui/account/token", CaughtUp, &[("POST", OPEN)]).personal(),
+        Resource::new("/ui/account/revoke", CaughtUp, &[("GET", OPEN), ("POST", OPEN)]).personal(),
+        Resource::new("/ui/account/token", CaughtUp, &[("GET", OPEN), ("POST", OPEN)]).personal(),
         Resource::new("/ui/ca.crt", CaughtUp, &[("GET", OPEN)]),
         Resource::new("/ui/cluster", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/accounts", CaughtUp, &[("GET", AUDIT)]),
@@ -243,6 +243,11 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/ui/actions/revert-members/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
             .also_for_owners(),
         Resource::new("/ui/actions/delete-images/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/restore-images/{repository}", CaughtUp, &[("GET", MANAGE), ("POST", MANAGE)]),
+        Resource::new("/ui/actions/change-member/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
+            .also_for_owners(),
+        Resource::new("/ui/actions/revoke-token/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
+            .also_for_owners(),
         Resource::new("/ui/actions/set-retention/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])
             .also_for_owners(),
         Resource::new("/ui/actions/remove-retention/{team}", CaughtUp, &[("GET", ADMIN), ("POST", ADMIN)])

@@ -59,13 +59,18 @@ pub(super) async fn checked_fields(
         session_proof(request).is_some_and(|right| Sha256::digest(&sent) == Sha256::digest(right))
     };
     if !is_right {
-        let message = "this form does not belong to your session: load the page again";
+        let message = "this form does not belong to your session, which may be newer than the page";
         return Err(HttpError::forbidden(message));
     }
     Ok(fields)
 }
 
-/// Reads a form without checking its proof. Only a login may do that, because it has no session yet.
+/// 409 for a form that has made its change before.
+pub(super) fn already_sent() -> HttpError {
+    HttpError::conflict("this form has already been sent")
+}
+
+/// Reads a form without checking its proof. Only a request without a session may do that, such as a login.
 pub(super) async fn fields(
     node: &Node,
     request: &HttpRequest,

@@ -6,7 +6,7 @@ use flotilla_raft::named_enum;
 use flotilla_storage::format::RELEASE;
 use maud::{DOCTYPE, Markup, html};
 
-use super::addresses::in_query;
+use super::addresses::{ACCOUNT, in_query};
 use super::assets::{LOGO, SCRIPT, STYLE};
 use super::ui::{self, Icon, Tab, Tone};
 use crate::access::Client;
@@ -141,7 +141,7 @@ impl<'a> Page<'a> {
         html! { header {
             a.skip href="#content" { "Skip to the content" }
             div.bar { div.frame {
-                a.brand href="/" { img src=(LOGO.path) alt="" width="28" height="28"; "Flotilla" }
+                a.brand href=(start_page(self.client)) { img src=(LOGO.path) alt="" width="28" height="28"; "Flotilla" }
                 @if may_pull {
                     form.finder method="get" action="/ui/search" role="search" aria-label="Everything" {
                         (Icon::Search)
@@ -154,6 +154,16 @@ impl<'a> Page<'a> {
             } }
             @if !sections.is_empty() { div.sections { div.frame { (ui::tabs("Sections", &sections, self.section.name())) } } }
         } }
+    }
+}
+
+/// The list of repositories, or the first page that a client may see instead.
+pub(super) fn start_page(client: Option<&Client>) -> String {
+    match client {
+        Some(client) if client.has_session() => {
+            sections(client).into_iter().next().map_or_else(|| ACCOUNT.to_owned(), |first| first.address)
+        }
+        _ => "/".to_owned(),
     }
 }
 
@@ -177,7 +187,7 @@ fn account_link(client: &Client) -> Markup {
     let name = client.name();
     html! {
         @if client.has_session() {
-            a.user href="/ui/account" title="Your tokens and permissions" { (ui::account(name)) }
+            a.user href=(ACCOUNT) title="Your tokens and permissions" { (ui::account(name)) }
         } @else if !client.is_anonymous() && !name.is_empty() {
             a.user href={ "/login?not=" (in_query(name)) } title="Log in as somebody else" { (ui::account(name)) }
         } @else if !client.may(Permission::Admin, None) {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::WWW_AUTHENTICATE;
+use actix_web::http::header::{ORIGIN, WWW_AUTHENTICATE};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError as _, web};
 use maud::{Markup, html};
 
-use super::addresses::{in_query, public_url, see};
+use super::addresses::{ACCOUNT, NEXT_MAX, in_query, public_url, see};
 use super::forms::{check_form, fields};
 use super::layout::Page;
 use super::ui::{self, Heading, Icon, Tone};
-use crate::access::{Callback, Client, LoginReport, SESSION_LIFETIME, SIGN_ON_TIMEOUT};
+use crate::access::{Callback, Client, LoginError, LoginReport, SESSION_LIFETIME, SIGN_ON_TIMEOUT};
 use crate::documents::access::Permission;
 use crate::http::cookies::Cookie;
 use crate::http::error::HttpError;
@@ -19,9 +19,6 @@ use crate::http::guard::PAGE_CHALLENGE;
 use crate::http::record::HandlerNotes;
 use crate::http::request::{client, connection, query};
 use crate::node::Node;
-
-/// The longest address of a page to return to, in bytes. It has to fit into a cookie.
-const NEXT_MAX: usize = 1500;
 
 /// The most bytes that the cookies and the address of a login's response may have together. With its defaults, nginx answers 502 if all
 /// headers exceed 4 KiB.
@@ -59,7 +56,11 @@ pub(super) async fn with_password(
     let next = next(Some(field("next")));
     let login = access.claimed_account(name, password);
     request.extensions_mut().insert(HandlerNotes { login, ..HandlerNotes::default() });
-    let logged_in = access.log_in(name, password, connection.address).await.map_err(HttpError::from);
+    let logged_in = access.log_in(name, password, connection.address).await.map_err(|error| match error {
+        // The hints are for clients such as docker.
+        LoginError::WrongPasswordWithHint(_) => HttpError::from(LoginError::WrongPassword),
+        other => other.into(),
+    });
     match logged_in.and_then(|client| welcome(&node, &request, client, next, None)) {
         Ok(mut response) => Ok(response.finish()),
         Err(error) => form(&node, next, name, Some(error)).await,
@@ -99,11 +100,12 @@ pub(super) async fn callback(
         // The cookie stays, because it may belong to a login in another window.
         Err(error) => return form(&node, "/", "", Some(error.into())).await,
     };
+    let wanted = begun.next.clone();
     let finished = access.finish_sign_on(begun, callback.into_inner()).await.map_err(HttpError::from);
     let welcomed = finished.and_then(|done| welcome(&node, &request, done.client, &done.next, Some(&done.report)));
     let mut response = match welcomed {
         Ok(mut response) => response.finish(),
-        Err(error) => form(&node, "/", "", Some(error)).await?,
+        Err(error) => form(&node, &wanted, "", Some(error)).await?,
     };
     // A `state` ends with its first use, also if that fails (RFC 9700, 4.2.4).
     let (name, value) = cookie.delete();
@@ -118,7 +120,9 @@ pub(super) async fn log_out(
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
     let client = client(&request)?;
-    if client.has_session() {
+    // The guard has checked the origin that a browser reports. The proof in an older tab may be that of an earlier session,
+    // and whoever clicks there must not stay logged in.
+    if client.has_session() && !request.headers().contains_key(ORIGIN) {
         check_form(&node, &request, payload).await?;
     }
     // The cookie stays after a failure, so that the person can try again.
@@ -150,7 +154,7 @@ fn welcome(
     let session = node.guard.access().begin_session(&client)?;
     // The start page would only refuse them. This one explains why.
     let is_lost = next == "/" && (client.lacks_groups || !client.may(Permission::Pull, None));
-    let mut response = see(if is_lost { "/ui/account" } else { next });
+    let mut response = see(if is_lost { ACCOUNT } else { next });
     response.append_header(Cookie::session(&public_url(request)).set(&session, SESSION_LIFETIME));
     if let Some(report) = report.and_then(|report| node.guard.access().seal_report(&client, &session, report))
         && session.len() + report.len() + next.len() <= WELCOME_MAX

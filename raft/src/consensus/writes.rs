@@ -17,6 +17,7 @@ use crate::answer::{Answer, Refusal};
 use crate::command::{Command, Proposal};
 use crate::level;
 use crate::machine::spawn_blocking;
+use crate::marks;
 use crate::member::NodeId;
 use crate::network::{Call, CallError, ProposeReply};
 use crate::receipts::{OpenReceipt, Receipt, ReceiptObserver};
@@ -46,7 +47,7 @@ impl Consensus {
             return Err(ProposeError::NoQuorum);
         }
         let proposal = Arc::new(Proposal {
-            request_id,
+            request_id: marks::marked_id(request_id, &command),
             base_index: self.applied_index(),
             time_ms: 0,
             actor: actor::current().to_string(),
@@ -70,7 +71,10 @@ impl Consensus {
             () = self.touch_lost() => None,
         };
         match &answer {
-            Some(Answer { revision, result: Ok(_) }) => open.receipt = Some(Receipt::Applied(*revision)),
+            Some(Answer { revision, result: Ok(_) }) => {
+                open.receipt = Some(Receipt::Applied(*revision));
+                marks::note_accepted(proposal.request_id, *revision);
+            }
             None if sent => {}
             _ => open.receipt = None,
         }

@@ -197,11 +197,14 @@ impl AuditRecord<'_> {
         vec![match action {
             "delete-tags" | "restore-tags" | "roll-back-tag" => AuditOperation::unnamed(AuditVerb::ChangeTag),
             "delete-images" => AuditOperation::unnamed(AuditVerb::DeleteManifest),
+            "restore-images" => AuditOperation::unnamed(AuditVerb::AddManifest),
             "promote" => AuditOperation::unnamed(AuditVerb::Promote),
             "delete-repository" => AuditOperation::new(AuditVerb::DeleteRepository, repository),
             "restore-repository" => AuditOperation::new(AuditVerb::RestoreRepository, repository),
             "add-robot" | "renew-token" | "delete-robot" | "add-member" | "remove-member" | "revert-members"
-            | "set-retention" | "remove-retention" => AuditOperation::unnamed(AuditVerb::ApplyDocument),
+            | "change-member" | "revoke-token" | "set-retention" | "remove-retention" => {
+                AuditOperation::unnamed(AuditVerb::ApplyDocument)
+            }
             _ => return Vec::new(),
         }]
     }

@@ -1,14 +1,14 @@
 //! Deletes whole images, with their tags and their platforms.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytesize::ByteSize;
 use flotilla_raft::{Condition, Tag, TagChange};
-use flotilla_storage::Digest;
-use maud::html;
+use flotilla_storage::{Digest, StorageError};
+use maud::{Markup, html};
 
 use super::dialogs::ActionPlan;
-use super::kinds::ActionKind;
-use super::offers::TAGS_MAX;
+use super::restoring;
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid, outdated};
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -17,7 +17,7 @@ use crate::api::deletions;
 use crate::api::transaction::change_tags;
 use crate::http::error::{Code, HttpError, blocking_http, blocking_in_turn};
 use crate::http::operations::OperationNotes;
-use crate::pages::{addresses, ui};
+use crate::pages::ui;
 use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::view::Repository;
 
@@ -25,13 +25,15 @@ use crate::registry::view::Repository;
 const IMAGES_MAX: usize = 100;
 
 /// The most tags, and the most manifests, of all these images together.
-const PARTS_MAX: usize = 1000;
+pub(super) const PARTS_MAX: usize = 1000;
 
 /// An image that is to be deleted.
 struct SelectedImage {
     digest: Digest,
     tags: Vec<Tag>,
     pushed_ms: u64,
+    /// The size of its blobs for all platforms, with those that other images share.
+    bytes: u64,
 }
 
 /// What deleting the images would do.
@@ -58,15 +60,12 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
     delete_tags(step, &repository, &images, true).await?;
 
     let now_ms = step.node.consensus.now_ms();
-    let head = html! { th { "Image" } th { "Tags" } th { "Pushed" } };
+    let head = html! { th { "Image" } th { "Tags" } th.number { "Size" } th { "Pushed" } };
     let rows = html! {
         @for image in &images {
             tr {
-                td { (ui::short(&image.digest.to_string())) }
-                td.wrap { div.row {
-                    @if image.tags.is_empty() { span.muted { "No tag" } }
-                    @for tag in &image.tags { span.tag { (tag.as_str()) } }
-                } }
+                (image_cells(image.digest, &image.tags))
+                td.number { (ByteSize(image.bytes).to_string()) }
                 td data-label="Pushed" { (ui::ago(now_ms, image.pushed_ms)) }
             }
         }
@@ -77,18 +76,19 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
             ", with all tags and platforms. Pulls fail afterwards, also by digest. What other images need stays. "
             "So do signatures and reports, which you then find among the attachment tags and the images without a tag."
             @if wants_untagged && images.len() == IMAGES_MAX { " There may be more without a tag, so repeat this afterwards." }
+            @if wants_untagged && images.len() > 1 { " To keep some of them, go back and select the others in the list." }
         }
         (ui::flowing_table("Images that are deleted", &head, &rows))
     };
-    let mut undo = format!("You can undo this until {}.", step.kept_until(repository.name()));
-    if images.iter().any(|image| image.tags.is_empty()) {
-        undo.push_str(" For images without a tag, that needs the command flotilla undo.");
-    }
-    let mut plan = ActionPlan::new(facts, undo);
+    let has_quota = step.node.consensus.rules().quotas(repository.name()).next().is_some();
+    let condition = if has_quota { ", as long as the quota has room for these images" } else { "" };
+    let undo = format!("You can undo this until {}{condition}.", step.kept_until(repository.name()));
+    let field = joined(&digests);
+    let preview = deletions::preview(step.node, step.request, PlannedDeletion { tags: Vec::new(), digests }).await?;
+    let mut plan = ActionPlan::of_deletion(&facts, undo, preview);
     if wants_untagged {
-        plan.conditions.push(("images", Vec::from_iter(digests.iter().map(Digest::to_string)).join(",")));
+        plan.conditions.push(("images", field));
     }
-    plan.warnings = deletions::warnings(step.node, step.request, PlannedDeletion { tags: Vec::new(), digests }).await?;
     Ok(plan)
 }
 
@@ -96,32 +96,49 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
 pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError> {
     let repository = Repository::of(step.request)?;
     let images = read(step, &repository, named_images(step)?).await?;
-    delete_tags(step, &repository, &images, false).await?;
+    let untagged_at = delete_tags(step, &repository, &images, false).await?;
     let operation = |image: &SelectedImage| {
         AuditOperation::new(AuditVerb::DeleteManifest, format!("{repository}@{}", image.digest))
     };
     OperationNotes::of(step.request).set(images.iter().map(operation));
-    let digests = images.iter().map(|image| image.digest).collect();
-    let (deleted, revision) = step.node.oci.delete_unneeded(&repository, digests).await?;
+    let digests = Vec::from_iter(images.iter().map(|image| image.digest));
+    let (deleted, revision) = step.node.oci.delete_unneeded(&repository, digests.clone()).await?;
     let kept = step.node.oci.delete_platforms(&repository, deleted.iter().copied().collect()).await?;
 
     let count = images.iter().filter(|image| deleted.contains(&image.digest)).count();
+    if count == 0 && untagged_at == 0 {
+        return Err(outdated());
+    }
     let sentence = format!("You deleted {} of {repository}.", ui::counted(count as u64, "image", "images"));
-    let mut result = ActionResult::new("Images deleted", sentence, revision, addresses::of_repository(&repository));
+    let mut result = ActionResult::new("Images deleted", sentence, revision, step.origin());
     if count < images.len() {
         result.warnings.push("things have changed in the meantime, so the others have only lost their tags".to_owned());
     }
     if kept > 0 {
         result.warnings.push("their platforms stay without a tag, because it is not known which images run".to_owned());
     }
-    let tags = Vec::from_iter(images.iter().flat_map(|image| image.tags.clone()));
-    if tags.len() <= TAGS_MAX && images.iter().all(|image| !image.tags.is_empty()) {
-        result.undo = Some(ActionKind::RestoreTags.of(&repository).with_tags(&tags));
-    }
+    result.undo = Some(restoring::form(repository.name(), joined(&digests), untagged_at));
     Ok(result)
 }
 
-fn named_images(step: &ActionStep<'_>) -> Result<Vec<Digest>, HttpError> {
+/// The cells of a table with the digest and the tags of an image.
+pub(super) fn image_cells(digest: Digest, tags: &[Tag]) -> Markup {
+    html! {
+        td { (ui::short(&digest.to_string())) }
+        td.wrap { div.row {
+            @if tags.is_empty() { span.muted { "No tag" } }
+            @for tag in tags { span.tag { (tag.as_str()) } }
+        } }
+    }
+}
+
+/// Digests as the value of the field `images`.
+pub(super) fn joined(digests: &[Digest]) -> String {
+    Vec::from_iter(digests.iter().map(Digest::to_string)).join(",")
+}
+
+/// The digests in the field `images`.
+pub(super) fn named_images(step: &ActionStep<'_>) -> Result<Vec<Digest>, HttpError> {
     match step.field("images").split(',').map(str::parse).collect::<Result<BTreeSet<Digest>, _>>() {
         Ok(digests) if digests.len() <= IMAGES_MAX => Ok(Vec::from_iter(digests)),
         _ => Err(invalid(format!("select 1 to {IMAGES_MAX} images in the list"))),
@@ -177,7 +194,12 @@ async fn read(
                     "these images have more than {PARTS_MAX} tags or platforms: select fewer"
                 )));
             }
-            images.push(SelectedImage { digest, tags, pushed_ms: record.time_ms });
+            images.push(SelectedImage {
+                digest,
+                tags,
+                pushed_ms: record.time_ms,
+                bytes: size_of_image(&repository, digest)?,
+            });
         }
         images.sort_by_key(|image| image.pushed_ms);
         Ok(images)
@@ -185,12 +207,22 @@ async fn read(
     .await
 }
 
+/// Does blocking I/O.
+fn size_of_image(repository: &Repository, image: Digest) -> Result<u64, StorageError> {
+    let mut blobs = BTreeMap::new();
+    for record in repository.images().manifests(image)?.into_iter().filter_map(|(_, record)| record) {
+        blobs.extend(repository.blobs_at(&record, u64::MAX)?);
+    }
+    Ok(blobs.values().sum())
+}
+
+/// Returns the revision of the change; 0 if the images have no tags.
 async fn delete_tags(
     step: &ActionStep<'_>,
     repository: &Repository,
     images: &[SelectedImage],
     is_dry_run: bool,
-) -> Result<(), HttpError> {
+) -> Result<u64, HttpError> {
     let mut changes = Vec::new();
     for image in images {
         for tag in &image.tags {
@@ -203,8 +235,8 @@ async fn delete_tags(
             });
         }
     }
-    if !changes.is_empty() {
-        change_tags(step.node, step.request, changes, is_dry_run).await?;
+    if changes.is_empty() {
+        return Ok(0);
     }
-    Ok(())
+    Ok(change_tags(step.node, step.request, changes, is_dry_run).await?.revision)
 }

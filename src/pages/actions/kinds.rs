@@ -7,6 +7,7 @@ use flotilla_raft::{RepositoryName, Tag, named_enum};
 use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
+use crate::documents::members::TeamMember;
 use crate::pages::ui::Icon;
 
 /// What a page can offer.
@@ -15,6 +16,7 @@ pub(in crate::pages) enum PageAction {
     DeleteTags { repository: RepositoryName, tags: Vec<Tag> },
     DeleteImage { repository: RepositoryName, image: Digest, tags: Vec<Tag> },
     DeleteUntagged { repository: RepositoryName },
+    RestoreImages { repository: RepositoryName },
     RestoreTag { repository: RepositoryName, tag: Tag },
     RollBackTag { repository: RepositoryName, tag: Tag, revision: u64 },
     Promote { repository: RepositoryName, reference: String },
@@ -22,8 +24,10 @@ pub(in crate::pages) enum PageAction {
     RestoreRepository { repository: RepositoryName },
     AddRobot { team: String },
     RenewToken { team: String, robot: String },
+    RevokeToken { team: String, robot: String },
     DeleteRobot { team: String, robot: String },
     AddMember { team: String },
+    ChangeMember { team: String, member: TeamMember },
     RemoveMember { team: String, who: String },
     AddRetention { team: String },
     EditRetention { team: String, rule: String },
@@ -39,6 +43,7 @@ impl PageAction {
                 ActionKind::DeleteImages.of(repository).with("images", image).with_tags(tags)
             }
             Self::DeleteUntagged { repository } => ActionKind::DeleteImages.of(repository).with("untagged", 1),
+            Self::RestoreImages { repository } => ActionKind::RestoreImages.of(repository),
             Self::RestoreTag { repository, tag } => ActionKind::RestoreTags.of(repository).with("tags", tag),
             Self::RollBackTag { repository, tag, revision } => {
                 ActionKind::RollBackTag.of(repository).with("tag", tag).with("revision", revision)
@@ -51,8 +56,12 @@ impl PageAction {
             Self::RestoreRepository { repository } => ActionKind::RestoreRepository.of(repository),
             Self::AddRobot { team } => ActionKind::AddRobot.of(team),
             Self::RenewToken { team, robot } => ActionKind::RenewToken.of(team).with("robot", robot),
+            Self::RevokeToken { team, robot } => ActionKind::RevokeToken.of(team).with("robot", robot),
             Self::DeleteRobot { team, robot } => ActionKind::DeleteRobot.of(team).with("robot", robot),
             Self::AddMember { team } => ActionKind::AddMember.of(team),
+            Self::ChangeMember { team, member } => {
+                ActionKind::ChangeMember.of(team).with("who", &member.who).with("rule", member.permission())
+            }
             Self::RemoveMember { team, who } => ActionKind::RemoveMember.of(team).with("who", who),
             Self::AddRetention { team } => ActionKind::SetRetention.of(team),
             Self::EditRetention { team, rule } => ActionKind::SetRetention.of(team).with("rule", rule),
@@ -75,6 +84,9 @@ impl PageAction {
             Self::DeleteUntagged { .. } => (Icon::Delete, "Delete images without a tag"),
             Self::AddRetention { .. } => (Icon::Add, "Add rule"),
             Self::EditRetention { .. } => (Icon::Clock, "Edit"),
+            Self::ChangeMember { .. } => (Icon::Key, "Edit"),
+            Self::RevokeToken { .. } => (Icon::Delete, "Revoke"),
+            Self::RestoreImages { .. } => (Icon::Undo, "Restore deleted images"),
         }
     }
 }
@@ -100,6 +112,10 @@ named_enum! {
         DeleteImages = "delete-images",
         SetRetention = "set-retention",
         RemoveRetention = "remove-retention",
+        RestoreImages = "restore-images",
+        ChangeMember = "change-member",
+        /// Revokes the older of a robot's two tokens.
+        RevokeToken = "revoke-token",
     }
 }
 
@@ -108,11 +124,11 @@ impl ActionKind {
     pub(super) fn pattern(self) -> String {
         let subject = match self {
             Self::Promote => "",
-            Self::DeleteTags | Self::RestoreTags | Self::RollBackTag => "/{repository:.+}",
+            Self::DeleteTags | Self::RestoreTags | Self::RollBackTag | Self::RestoreImages => "/{repository:.+}",
             Self::DeleteImages | Self::DeleteRepository | Self::RestoreRepository => "/{repository:.+}",
             Self::SetRetention | Self::RemoveRetention => "/{team}",
-            Self::AddRobot | Self::RenewToken | Self::DeleteRobot => "/{team}",
-            Self::AddMember | Self::RemoveMember | Self::RevertMembers => "/{team}",
+            Self::AddRobot | Self::RenewToken | Self::RevokeToken | Self::DeleteRobot => "/{team}",
+            Self::AddMember | Self::ChangeMember | Self::RemoveMember | Self::RevertMembers => "/{team}",
         };
         format!("/actions/{}{subject}", self.name())
     }
@@ -140,6 +156,9 @@ impl ActionKind {
             Self::DeleteImages => "Delete images",
             Self::SetRetention => "Set a retention rule",
             Self::RemoveRetention => "Remove a retention rule",
+            Self::RestoreImages => "Restore images",
+            Self::ChangeMember => "Change the access of a member",
+            Self::RevokeToken => "Revoke the older token",
         }
     }
 
@@ -161,6 +180,9 @@ impl ActionKind {
             Self::DeleteImages => "Delete images",
             Self::SetRetention => "Save rule",
             Self::RemoveRetention => "Remove rule",
+            Self::RestoreImages => "Restore images",
+            Self::ChangeMember => "Change access",
+            Self::RevokeToken => "Revoke token",
         }
     }
 
@@ -171,13 +193,16 @@ impl ActionKind {
             Self::RestoreTags => &["tags"],
             Self::RollBackTag => &["tag", "revision"],
             Self::Promote => &["repository", "image", "to"],
-            Self::DeleteRepository | Self::RestoreRepository | Self::RevertMembers => &[],
+            Self::DeleteRepository | Self::RevertMembers => &[],
+            Self::RestoreRepository => &["team"],
             Self::AddRobot => &["name", "days", "may", "patterns"],
             Self::RenewToken => &["robot", "days", "earlier"],
-            Self::DeleteRobot => &["robot"],
+            Self::RevokeToken | Self::DeleteRobot => &["robot"],
             Self::AddMember => &["kind", "name", "may", "patterns"],
             Self::RemoveMember => &["who"],
-            Self::DeleteImages => &["images"],
+            Self::ChangeMember => &["who", "rule", "may", "patterns"],
+            Self::DeleteImages => &["images", "untagged", "team"],
+            Self::RestoreImages => &["images", "revision"],
             Self::SetRetention => {
                 &["rule", "patterns", "tags", "keep_newest", "count", "keep_for", "keep_pulled", "keep_tags"]
             }
@@ -195,17 +220,27 @@ impl ActionKind {
                 | Self::RemoveMember
                 | Self::DeleteImages
                 | Self::RemoveRetention
+                | Self::RevokeToken
         )
     }
 
     /// Whether it asks for something before it shows its plan.
     pub(super) fn has_inputs(self) -> bool {
-        matches!(self, Self::Promote | Self::AddRobot | Self::RenewToken | Self::AddMember | Self::SetRetention)
+        matches!(
+            self,
+            Self::Promote
+                | Self::AddRobot
+                | Self::RenewToken
+                | Self::AddMember
+                | Self::ChangeMember
+                | Self::SetRetention
+                | Self::RestoreImages
+        )
     }
 }
 
 /// The path of an action with its fields. GET shows what it would do, and POST does it.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ActionForm {
     pub(super) path: String,
     pub(super) fields: Vec<(String, String)>,
@@ -216,8 +251,9 @@ impl ActionForm {
         Self { path: path.into(), fields: Vec::new() }
     }
 
-    /// Adds a field.
+    /// Sets a field.
     pub(super) fn with(mut self, name: &str, value: impl Display) -> Self {
+        self.fields.retain(|(other, _)| other != name);
         self.fields.push((name.to_owned(), value.to_string()));
         self
     }

@@ -2,7 +2,8 @@
 
 use flotilla_raft::actor::ANONYMOUS;
 
-use super::step::{ActionStep, invalid};
+use super::mistakes::invalid_field;
+use super::step::ActionStep;
 use crate::documents::issuer::Issuer;
 use crate::http::error::HttpError;
 use crate::http::request::client;
@@ -27,7 +28,8 @@ impl NewMember {
         let client = client(step.request)?;
         match kind {
             ANONYMOUS => Ok(Self { who: ANONYMOUS.to_owned(), doubt: None }),
-            "user" => Self::person(name, &client.login_issuers()).map_err(invalid),
+            _ if name.is_empty() => Err(invalid_field("name", "enter the name of the member")),
+            "user" => Self::person(name, &client.login_issuers()).map_err(|reason| invalid_field("name", reason)),
             _ => Ok(Self { who: format!("{kind}:{name}"), doubt: None }),
         }
     }

@@ -4,10 +4,11 @@ use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::{Actor, DocumentKind};
 use maud::{Markup, html};
 
-use super::dialogs::{ActionPlan, choice, text_field};
+use super::dialogs::{ActionPlan, choice, choice_from, text_field};
 use super::kinds::ActionKind;
 use super::member_names;
 use super::member_names::NewMember;
+use super::mistakes::invalid_field;
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_about};
@@ -15,9 +16,7 @@ use crate::api::documents::{DocumentChanges, Terms, editing};
 use crate::documents::access::Permission;
 use crate::documents::members::{self, TeamMember};
 use crate::documents::rights::RightChange;
-use crate::documents::teams::Team;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::pages::addresses;
 use crate::pages::ui::{self, Tone};
 
 /// The permissions that a team can give, with their words.
@@ -49,36 +48,56 @@ pub(super) async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
     Ok(html! {
         p { "Give somebody access to repositories of the team " strong { (team.name) } "." }
         (choice(step, "Kind", "kind", &kinds))
-        (text_field("Name", "name", step.field("name"), hint))
+        (step.with_mistake(text_field("Name", "name", step.field("name"), hint)))
         (choice(step, "Permission", "may", &PERMISSIONS))
-        (patterns_field(step, team))
+        (patterns_field(step, &team.paths.patterns()))
     })
 }
 
-/// The field for the repositories of a permission. It begins with all of the team's.
-pub(super) fn patterns_field(step: &ActionStep<'_>, team: &Team) -> Markup {
-    let all = team.paths.patterns().join(" ");
-    let value = if step.field("patterns").is_empty() { all.as_str() } else { step.field("patterns") };
-    text_field(
-        "Repositories",
-        "patterns",
-        value,
-        "Names or patterns, separated by spaces. ** stands for everything below a path.",
-    )
+/// The fields for one of the rules of a member.
+pub(super) async fn inputs_to_change(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
+    let documents = TeamDocuments::of(step).await?;
+    documents.check_changeable(&documents.access)?;
+    let text = documents.read(&documents.access).await?.map(|(_, text)| text);
+    let rules = rules_of(text, step.field("who")).await?;
+    let rule = rules.iter().find(|rule| rule.permission() == step.field("rule")).ok_or_else(no_such_rule)?;
+    let may = if step.field("may").is_empty() { rule.may.to_string() } else { step.field("may").to_owned() };
+    Ok(html! {
+        p { "Change what " (spoken(&rule.who)) " may do in the team " strong { (documents.team.name) } "." }
+        input type="hidden" name="who" value=(rule.who);
+        input type="hidden" name="rule" value=(rule.permission());
+        (choice_from(&may, "Permission", "may", &PERMISSIONS))
+        (patterns_field(step, &rule.repositories))
+    })
+}
+
+/// The field for the repositories of a permission, which begins with `initial`.
+pub(super) fn patterns_field(step: &ActionStep<'_>, initial: &[String]) -> Markup {
+    let initial = initial.join(" ");
+    let value = if step.field("review").is_empty() && step.field("patterns").is_empty() {
+        &initial
+    } else {
+        step.field("patterns")
+    };
+    let hint = "Names or patterns, separated by spaces or commas. ** stands for everything below a path.";
+    html! { (step.with_mistake(text_field("Repositories", "patterns", value, hint))) }
 }
 
 /// What the change of members would do.
 pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError> {
     let documents = TeamDocuments::of(step).await?;
-    let (_, changes) = carry_out(step, &documents, true).await?;
+    let (change, changes) = carry_out(step, &documents, true).await?;
     let facts = html! {
         p {
             "This changes the access rules of the team " strong { (documents.team.name) } ", from the next request on."
-            @if step.kind == ActionKind::RemoveMember { " Rights that come from other rules, or from owning a team, stay." }
+            @if matches!(step.kind, ActionKind::ChangeMember | ActionKind::RemoveMember) { " Rights that come from other rules, or from owning a team, stay." }
         }
         (rights_table(&changes))
     };
-    Ok(ActionPlan { warnings: warnings(step, &changes)?, ..ActionPlan::new(facts, "You can undo this.") })
+    Ok(ActionPlan {
+        warnings: warnings(step, &change, &changes).await?,
+        ..ActionPlan::new(facts, "You can undo this.")
+    })
 }
 
 /// Changes the members.
@@ -90,25 +109,71 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
         ActionKind::AddMember => {
             ("Member added", format!("You added {} to the team {team}.", spoken(&NewMember::of(step)?.who)))
         }
+        ActionKind::ChangeMember => {
+            ("Access changed", format!("You changed what {} may do in the team {team}.", spoken(step.field("who"))))
+        }
         ActionKind::RemoveMember => {
             ("Member removed", format!("You removed {} from the team {team}.", spoken(step.field("who"))))
         }
         _ => ("Change undone", format!("The members of the team {team} are as they were before the last change.")),
     };
-    let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(team));
-    result.warnings = warnings(step, &changes)?;
+    let mut result = ActionResult::new(title, sentence, changes.revision(), step.origin());
+    result.warnings = warnings(step, &change, &changes).await?;
     if change.after.is_some() {
         result.undo = Some(ActionKind::RevertMembers.of(team));
     }
     Ok(result)
 }
 
-fn warnings(step: &ActionStep<'_>, changes: &DocumentChanges) -> Result<Vec<String>, HttpError> {
-    if step.kind != ActionKind::AddMember {
-        return Ok(warnings_about(changes, ""));
+async fn warnings(
+    step: &ActionStep<'_>,
+    change: &RulesChange,
+    changes: &DocumentChanges,
+) -> Result<Vec<String>, HttpError> {
+    let NewMember { who, doubt } = match step.kind {
+        ActionKind::AddMember => NewMember::of(step)?,
+        ActionKind::ChangeMember => NewMember { who: step.field("who").to_owned(), doubt: None },
+        _ => return Ok(warnings_about(changes, "")),
+    };
+    let mut warnings = Vec::from_iter(doubt);
+    let entered = entered(step, who.clone())?;
+    for kept in rules_of(change.after.clone(), &who).await?.iter().filter(|rule| !entered.may.includes(rule.may)) {
+        warnings.push(format!(
+            "{} keeps the permission {} for {}: to lower it, click Edit in the list of members",
+            spoken(&who),
+            kept.may,
+            kept.repositories.join(", ")
+        ));
     }
-    let NewMember { who, doubt } = NewMember::of(step)?;
-    Ok(doubt.into_iter().chain(warnings_about(changes, &who)).collect())
+    warnings.extend(warnings_about(changes, &who));
+    Ok(warnings)
+}
+
+/// The permission in the fields `may` and `patterns`.
+fn entered(step: &ActionStep<'_>, who: String) -> Result<TeamMember, HttpError> {
+    let may = match step.field("may") {
+        "pull" => Permission::Pull,
+        "push" => Permission::Push,
+        "manage" => Permission::Manage,
+        _ => return Err(invalid("choose a permission")),
+    };
+    let repositories = step.words("patterns");
+    if repositories.is_empty() {
+        return Err(invalid_field("patterns", "enter at least one repository or pattern"));
+    }
+    Ok(TeamMember { who, may, repositories })
+}
+
+/// The rules that name a client in the text of an access document, if there is one.
+pub(super) async fn rules_of(text: Option<String>, who: &str) -> Result<Vec<TeamMember>, HttpError> {
+    let Some(text) = text else { return Ok(Vec::new()) };
+    let mut rules = blocking_http(move || members::of(&text).map_err(invalid)).await?;
+    rules.retain(|rule| rule.who == who);
+    Ok(rules)
+}
+
+fn no_such_rule() -> HttpError {
+    HttpError::not_found(Code::Unsupported, "this permission has been changed or removed in the meantime")
 }
 
 async fn carry_out(
@@ -122,11 +187,14 @@ async fn carry_out(
     }
     let change = match step.kind {
         ActionKind::AddMember => RulesChange::adding(step, documents, NewMember::of(step)?.who).await?,
+        ActionKind::ChangeMember => RulesChange::replacing(step, documents).await?,
         _ => RulesChange::removing(documents, step.field("who").to_owned()).await?,
     };
     if change.before == change.after {
         return Err(match step.kind {
-            ActionKind::AddMember => HttpError::conflict("the team already has this member, with this permission"),
+            ActionKind::AddMember | ActionKind::ChangeMember => {
+                HttpError::conflict("the team already has this member, with this permission")
+            }
             _ => HttpError::not_found(Code::Unsupported, "the team has no such member"),
         });
     }
@@ -170,18 +238,33 @@ impl RulesChange {
         documents: &TeamDocuments<'_>,
         who: String,
     ) -> Result<Self, HttpError> {
-        let may = match step.field("may") {
-            "pull" => Permission::Pull,
-            "push" => Permission::Push,
-            "manage" => Permission::Manage,
-            _ => return Err(invalid("choose a permission")),
-        };
-        let repositories = Vec::from_iter(step.field("patterns").split_whitespace().map(str::to_owned));
-        let member = TeamMember { who, may, repositories };
+        let member = entered(step, who)?;
         let team = documents.team.name.clone();
         let before = documents.read(&documents.access).await?.map(|(_, text)| text);
         blocking_http(move || {
             let after = members::with(&team, before.as_deref(), &member).map_err(invalid)?;
+            Ok::<_, HttpError>(Self { before, after: Some(after) })
+        })
+        .await
+    }
+
+    /// Gives the client in the field `who` the permission in the fields, instead of the one in the field `rule`.
+    async fn replacing(step: &ActionStep<'_>, documents: &TeamDocuments<'_>) -> Result<Self, HttpError> {
+        let who = step.field("who").to_owned();
+        let before = documents.read(&documents.access).await?.map(|(_, text)| text);
+        let mut rules = rules_of(before.clone(), &who).await?;
+        let rule = rules.iter_mut().find(|rule| rule.permission() == step.field("rule")).ok_or_else(no_such_rule)?;
+        let wanted = entered(step, who.clone())?;
+        if *rule == wanted {
+            return Ok(Self { after: before.clone(), before });
+        }
+        *rule = wanted;
+        let team = documents.team.name.clone();
+        blocking_http(move || {
+            let mut after = members::without(before.as_deref().unwrap_or_default(), &who).map_err(invalid)?;
+            for rule in &rules {
+                after = members::with(&team, Some(&after), rule).map_err(invalid)?;
+            }
             Ok::<_, HttpError>(Self { before, after: Some(after) })
         })
         .await

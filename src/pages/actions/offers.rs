@@ -38,6 +38,8 @@ pub(in crate::pages) struct Offers {
     second_sites: SecondSites,
     /// On the page of a team: its documents that are changed in Git or at another site.
     managed_elsewhere: BTreeMap<DocumentName, String>,
+    /// The team whose page this is.
+    team: Option<String>,
 }
 
 impl Offers {
@@ -65,6 +67,7 @@ impl Offers {
             fetcher: node.fetcher.clone(),
             second_sites: node.second_sites.clone(),
             managed_elsewhere,
+            team: request.match_info().get("team").map(str::to_owned),
         })
     }
 
@@ -75,30 +78,38 @@ impl Offers {
         }
         let (icon, words) = action.label();
         let is_destructive = icon == Icon::Delete;
-        html! { a.button.danger[is_destructive] href=(action.form().address()) { (icon) (words) } }
+        let form = match (action, &self.team) {
+            // These have pages of their own to return to, unless they are told the team.
+            (PageAction::DeleteImage { .. } | PageAction::RestoreRepository { .. }, Some(team)) => {
+                action.form().with("team", team)
+            }
+            _ => action.form(),
+        };
+        html! { a.button.danger[is_destructive] href=(form.address()) { (icon) (words) } }
     }
 
     /// The box with which an image is selected for the [`Self::selection_form`].
     pub(in crate::pages) fn checkbox(&self, repository: &RepositoryName, image: Digest, tags: &[Tag]) -> Markup {
-        let is_immutable = tags.iter().any(|tag| self.rules.immutable(repository, tag).is_some());
-        if is_immutable
-            || !self.allows(&PageAction::DeleteImage { repository: repository.clone(), image, tags: Vec::new() })
-        {
+        if !self.allows(&PageAction::DeleteImage { repository: repository.clone(), image, tags: tags.to_vec() }) {
             return html! {};
         }
         let label = format!("Select {}", tags.first().map_or("this image", Tag::as_str));
         html! { input type="checkbox" form="selection" name="images" value=(image) aria-label=(label); }
     }
 
-    /// The buttons that delete several images of a repository.
+    /// The buttons that delete and restore several images of a repository.
     pub(in crate::pages) fn selection_form(&self, repository: &RepositoryName, has_rows: bool) -> Markup {
         let untagged = PageAction::DeleteUntagged { repository: repository.clone() };
         if !self.allows(&untagged) {
             return html! {};
         }
         html! { form.row #selection method="get" action=(untagged.form().path) {
-            @if has_rows { button.danger { (Icon::Delete) "Delete selected images" } }
+            @if has_rows {
+                button.select-all type="button" { "Select all" }
+                button.danger { (Icon::Delete) "Delete selected images" }
+            }
             (self.button(&untagged))
+            (self.button(&PageAction::RestoreImages { repository: repository.clone() }))
         } }
     }
 
@@ -113,8 +124,11 @@ impl Offers {
                     && self.may_manage(repository)
                     && tags.iter().all(|tag| self.rules.immutable(repository, tag).is_none())
             }
+            PageAction::DeleteImage { repository, tags, .. } => {
+                self.may_set_tags(repository) && tags.iter().all(|tag| self.rules.immutable(repository, tag).is_none())
+            }
             PageAction::RestoreTag { repository, .. }
-            | PageAction::DeleteImage { repository, .. }
+            | PageAction::RestoreImages { repository }
             | PageAction::DeleteUntagged { repository } => self.may_set_tags(repository),
             PageAction::RollBackTag { repository, tag, .. } => {
                 self.may_set_tags(repository) && self.rules.forbids_move(repository, tag).is_none()
@@ -131,10 +145,14 @@ impl Offers {
                 self.looks_after(team) && self.is_changed_here(DocumentKind::Retention, team)
             }
             PageAction::AddRobot { team } => self.looks_after(team),
-            PageAction::RenewToken { team, robot } | PageAction::DeleteRobot { team, robot } => {
+            PageAction::RenewToken { team, robot }
+            | PageAction::RevokeToken { team, robot }
+            | PageAction::DeleteRobot { team, robot } => {
                 self.looks_after(team) && self.is_changed_here(DocumentKind::Robot, robot)
             }
-            PageAction::AddMember { team } | PageAction::RemoveMember { team, .. } => {
+            PageAction::AddMember { team }
+            | PageAction::ChangeMember { team, .. }
+            | PageAction::RemoveMember { team, .. } => {
                 self.looks_after(team) && self.is_changed_here(DocumentKind::Access, team)
             }
         }

@@ -27,7 +27,7 @@ pub(super) fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
         p { "A promotion copies " code { (source) } " with all its platforms, signatures and other attachments." }
         input type="hidden" name="repository" value=(step.field("repository"));
         input type="hidden" name="image" value=(step.field("image"));
-        (text_field("Target", "to", step.field("to"), hint))
+        (step.with_mistake(text_field("Target", "to", step.field("to"), hint)))
     })
 }
 

@@ -14,13 +14,11 @@ use super::step::{ActionStep, outdated};
 use crate::api::repositories::delete_whole;
 use crate::api::{deletions, undo};
 use crate::http::error::{Code, HttpError, blocking_http};
+use crate::pages::paging::Paging;
 use crate::pages::{addresses, ui};
 use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::undo::UndoReport;
 use crate::registry::view::{Repository, View};
-
-/// The most tags that a plan names.
-const NAMED_MAX: usize = 12;
 
 /// The most tags that the plan of a deletion counts.
 const COUNTED_MAX: usize = 10_000;
@@ -45,12 +43,15 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
             dt { "Repository" }
             dd { code { (repository.name().as_str()) } }
             dt { "Tags" }
-            dd { @if tags.len() == COUNTED_MAX { "At least " } (tag_list(&tags)) }
+            dd {
+                @if tags.len() == COUNTED_MAX { a href=(addresses::of_repository(&repository)) { "At least" } " " }
+                (tag_list(step, &tags))
+            }
         }
     };
     let undo = format!("You can undo this until {}.", step.kept_until(repository.name()));
-    let warnings = deletions::warnings(step.node, step.request, PlannedDeletion::default()).await?;
-    Ok(ActionPlan { warnings, ..ActionPlan::new(facts, undo) })
+    let preview = deletions::preview(step.node, step.request, PlannedDeletion::default()).await?;
+    Ok(ActionPlan::of_deletion(&facts, undo, preview))
 }
 
 /// Deletes the repository so that it can be restored.
@@ -97,7 +98,7 @@ pub(super) async fn plan_restoration(step: &ActionStep<'_>) -> Result<ActionPlan
                 }
             }
             dt { "Tags" }
-            dd { (tag_list(&tags)) }
+            dd { (tag_list(step, &tags)) }
         }
     };
     let undo = match is_in_use {
@@ -174,14 +175,12 @@ fn warnings(report: &UndoReport) -> Vec<String> {
     report.warnings.iter().cloned().chain(skipped).collect()
 }
 
-/// The number of some tags, and the first of them.
-fn tag_list(tags: &[Tag]) -> Markup {
+/// The number of some tags, and a page of them.
+fn tag_list(step: &ActionStep<'_>, tags: &[Tag]) -> Markup {
+    let page = Paging::of(step.request).find_in_fixed(tags);
     html! {
         (ui::counted(tags.len() as u64, "tag", "tags"))
-        @for (number, tag) in tags.iter().take(NAMED_MAX).enumerate() {
-            @if number == 0 { ": " } @else { ", " }
-            code { (tag.as_str()) }
-        }
-        @if tags.len() > NAMED_MAX { " and others" }
+        div.row { @for tag in page.rows(tags) { span.tag { (tag.as_str()) } } }
+        (page.pager(&step.plan_form().address(), "tags"))
     }
 }

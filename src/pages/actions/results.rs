@@ -9,7 +9,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
-use super::dialogs::{hidden_fields, warnings};
+use super::dialogs::{undo_form, warnings};
 use super::kinds::ActionForm;
 use super::offers::check_enabled;
 use super::step::ActionStep;
@@ -18,9 +18,8 @@ use crate::http::request::client;
 use crate::http::{FLOTILLA_REVISION, decimal};
 use crate::node::Node;
 use crate::pages::addresses::{public_url, see};
-use crate::pages::forms::proof_field;
 use crate::pages::layout::{Page, Section};
-use crate::pages::ui::{self, Heading, Icon, Tone};
+use crate::pages::ui::{self, Heading, Tone};
 use crate::peers::secret::KeyPurpose;
 use crate::values::escape;
 
@@ -73,7 +72,7 @@ pub(super) async fn respond(step: &ActionStep<'_>, mut result: ActionResult) -> 
         result.undo = Some(undo.with_history(step.history_mark(result.revision)?));
     }
     let sealed = step.node.secret.get().seal(KeyPurpose::Forms, step.node.guard.access().cluster()?, &result);
-    // A reload of such a page sends the form again, which is refused because of the change that it has made.
+    // A reload of such a page sends the form again, and the answer says that it has made its change.
     let mut response = if result.token.is_some() || sealed.len() > SEALED_MAX {
         page(step.request, &result)?
     } else {
@@ -102,13 +101,7 @@ fn page(request: &HttpRequest, result: &ActionResult) -> Result<HttpResponse, Ht
         @if let Some(token) = &result.token { (instructions(request, token)) }
         div.row {
             a.button.primary href=(result.next) { "Continue" }
-            @if let Some(undo) = &result.undo {
-                form method="post" action=(undo.path) {
-                    (hidden_fields(undo, result.revision))
-                    (proof_field(request))
-                    button { (Icon::Undo) "Undo" }
-                }
-            }
+            @if let Some(undo) = &result.undo { (undo_form(request, undo, result.revision)) }
         }
     } };
     let client = client(request)?;

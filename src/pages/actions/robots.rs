@@ -8,7 +8,8 @@ use maud::{Markup, html};
 
 use super::dialogs::{ActionPlan, choice, choice_from, text_field};
 use super::kinds::PageAction;
-use super::members::{PERMISSIONS, RulesChange, patterns_field, rights_table};
+use super::members::{PERMISSIONS, RulesChange, patterns_field, rights_table, rules_of};
+use super::mistakes::invalid_field;
 use super::results::{ActionResult, NewToken};
 use super::step::{ActionStep, invalid};
 use super::team::{TeamDocuments, warnings_about};
@@ -16,9 +17,8 @@ use crate::access::robots::TokenLifetime;
 use crate::api::documents::robots::{self, IssuedRobotToken, NewRobot, TokenRenewal, TokenRequest};
 use crate::api::documents::{DocumentChanges, Terms};
 use crate::documents::account::{Robot, check_name};
-use crate::documents::members;
-use crate::http::error::{Code, HttpError, blocking_http};
-use crate::pages::{addresses, ui};
+use crate::http::error::{Code, HttpError};
+use crate::pages::ui;
 use crate::values::duration::since_epoch;
 
 /// For how many days a token can be valid, with the words.
@@ -34,6 +34,8 @@ const EARLIER_TOKENS: [(&str, &str); 2] =
 pub(super) enum RobotAction {
     Add,
     RenewToken,
+    /// Revokes all tokens but the newest.
+    RevokeToken,
     Delete,
 }
 
@@ -61,11 +63,11 @@ pub(super) async fn inputs_to_add(step: &ActionStep<'_>) -> Result<Markup, HttpE
     let permissions = Vec::from_iter(PERMISSIONS.into_iter().chain([("none", "None for now")]));
     Ok(html! {
         p { "A robot is an account for a program, such as a CI job. This one belongs to the team " strong { (team.name) } "." }
-        (text_field("Name", "name", name, &hint))
+        (step.with_mistake(text_field("Name", "name", name, &hint)))
         (choice(step, "The token expires", "days", &LIFETIMES))
         @if documents.check_changeable(&documents.access).is_ok() {
             (choice(step, "Permission", "may", &permissions))
-            (patterns_field(step, team))
+            (patterns_field(step, &team.paths.patterns()))
         } @else {
             p { "The rules of this team come from Git or from another site, so give the robot its permissions there." }
         }
@@ -117,6 +119,10 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
             "This creates a token, and shows it once.",
             "This cannot be undone: a token that has been revoked never works again.",
         ),
+        RobotAction::RevokeToken => (
+            "This revokes the older token of a robot. Programs that still use it can no longer log in. The newest token keeps working.",
+            "This cannot be undone: a token that has been revoked never works again.",
+        ),
         RobotAction::Delete => (
             "This deletes a robot. Programs that use its tokens can no longer log in.",
             "This cannot be undone: a token that has been revoked never works again.",
@@ -127,7 +133,14 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
         (change.details(&documents.team.name))
         @if changes.changes.iter().any(|change| change.document.kind() == DocumentKind::Access) { (rights_table(changes)) }
     };
-    Ok(ActionPlan { warnings: warnings_about(changes, ""), ..ActionPlan::new(facts, undo) })
+    let mut warnings = warnings_about(changes, "");
+    let team = &documents.team.name;
+    let has_prefix = change.name.name().strip_prefix(team.as_str()).is_some_and(|rest| rest.starts_with(['.', '-']));
+    if action == RobotAction::Add && !has_prefix {
+        warnings
+            .push(format!("the name does not begin with “{team}.”, so the robot may be taken for one of another team"));
+    }
+    Ok(ActionPlan { warnings, ..ActionPlan::new(facts, undo) })
 }
 
 /// Changes the robot and its rules together.
@@ -140,11 +153,12 @@ pub(super) async fn run(step: &ActionStep<'_>, action: RobotAction) -> Result<Ac
     let (title, sentence) = match action {
         RobotAction::Add => ("Robot added", format!("You added the robot {robot} to the team {team}.")),
         RobotAction::RenewToken => ("Token created", format!("You created a new token for the robot {robot}.")),
+        RobotAction::RevokeToken => ("Token revoked", format!("You revoked the older token of the robot {robot}.")),
         RobotAction::Delete => {
             ("Robot deleted", format!("You deleted the robot {robot}, and its tokens have been revoked."))
         }
     };
-    let mut result = ActionResult::new(title, sentence, changes.revision(), addresses::of_team(&team));
+    let mut result = ActionResult::new(title, sentence, changes.revision(), step.origin());
     result.warnings = warnings_about(changes, "");
     // A deletion would also remove the rules that were there before.
     if action == RobotAction::Add && !change.has_other_rules {
@@ -165,6 +179,9 @@ impl RobotChange {
             return Self::add(step, documents, is_dry_run).await;
         }
         let (name, robot) = existing(step, documents).await?;
+        if action == RobotAction::RevokeToken {
+            return Self::without_older_token(step, documents, name, robot, is_dry_run).await;
+        }
         let earlier_tokens = robots::working_tokens(step.node, step.request, robot).await?;
         if action == RobotAction::Delete {
             let changes = documents.apply(Vec::new(), vec![name.clone()], is_dry_run).await?;
@@ -174,10 +191,32 @@ impl RobotChange {
         Ok(Self { earlier_tokens, ..Self::with_token(step, name, TokenRequest::Renewal(renewal), is_dry_run).await? })
     }
 
+    async fn without_older_token(
+        step: &ActionStep<'_>,
+        documents: &TeamDocuments<'_>,
+        name: DocumentName,
+        mut robot: Robot,
+        is_dry_run: bool,
+    ) -> Result<Self, HttpError> {
+        if robot.tokens.len() < 2 {
+            return Err(HttpError::conflict(format!("the robot {} has no older token", name.name())));
+        }
+        robot.tokens = Vec::from_iter(robot.tokens.pop());
+        let text = serde_saphyr::to_string(&robot).map_err(|_| HttpError::internal())?;
+        if robots::working_tokens(step.node, step.request, robot).await? == 0 {
+            return Err(HttpError::conflict(
+                "the newest token no longer works: create a new one, and revoke the others with it",
+            ));
+        }
+        let changes = documents.apply(vec![text], Vec::new(), is_dry_run).await?;
+        Ok(Self { name, changes, token: None, earlier_tokens: 0, kept_tokens: 0, has_other_rules: false })
+    }
+
     async fn add(step: &ActionStep<'_>, documents: &TeamDocuments<'_>, is_dry_run: bool) -> Result<Self, HttpError> {
         let name = robot_name(step.field("name"))?;
-        // A form that is sent twice is outdated, because the robot is newer than the plan.
-        read(documents, &name).await?;
+        if read(documents, &name).await?.is_some() {
+            return Err(HttpError::conflict("name: there is already a robot with this name"));
+        }
         let mut rules = Vec::new();
         if adds_rule(step) {
             rules.extend(RulesChange::adding(step, documents, Actor::Robot(name.name()).to_string()).await?.after);
@@ -254,17 +293,13 @@ async fn read(documents: &TeamDocuments<'_>, name: &DocumentName) -> Result<Opti
 
 /// Whether the team's rules name a robot, which need not exist.
 async fn is_member(documents: &TeamDocuments<'_>, robot: &DocumentName) -> Result<bool, HttpError> {
-    let Some((_, text)) = documents.read(&documents.access).await? else { return Ok(false) };
-    let who = Actor::Robot(robot.name()).to_string();
-    blocking_http(move || {
-        let all = members::of(&text).map_err(invalid)?;
-        Ok::<_, HttpError>(all.iter().any(|member| member.who == who))
-    })
-    .await
+    let text = documents.read(&documents.access).await?.map(|(_, text)| text);
+    Ok(!rules_of(text, &Actor::Robot(robot.name()).to_string()).await?.is_empty())
 }
 
 fn robot_name(text: &str) -> Result<DocumentName, HttpError> {
-    check_name(text).map_err(|reason| invalid(format!("the name of a robot is not valid: {reason}")))?;
+    check_name(text)
+        .map_err(|reason| invalid_field("name", format!("this is not a valid name for a robot: {reason}")))?;
     Ok(DocumentName::new(DocumentKind::Robot, text)?)
 }
 

@@ -10,14 +10,16 @@ use flotilla_raft::{RepositoryName, Tag};
 use flotilla_storage::{Digest, StorageError};
 
 use super::kinds::{ActionForm, ActionKind, PageAction};
+use super::mistakes::{Mistake, invalid_field};
 use super::offers::Offers;
 use crate::documents::account::is_name;
 use crate::http::error::{Code, HttpError, blocking_http};
 use crate::http::guard::checked_repository;
 use crate::node::Node;
-use crate::pages::{addresses, ui};
+use crate::pages::addresses;
+use crate::pages::ui::{self, TextField};
 use crate::registry::view::{Repository, View};
-use crate::values::escape;
+use crate::values::{escape, patterns};
 
 /// A request for an action. The plan and the change read it with the same functions, so they cannot disagree about it.
 pub(super) struct ActionStep<'a> {
@@ -27,29 +29,54 @@ pub(super) struct ActionStep<'a> {
     /// The revision at which the plan is made, or was made.
     pub(super) seen: u64,
     fields: HashMap<String, String>,
+    /// What was wrong with the fields, if their form is shown again.
+    pub(super) mistake: Option<Mistake>,
 }
 
 impl<'a> ActionStep<'a> {
     /// The step with the fields of a query or a form.
-    ///
-    /// # Errors
-    /// 400 for control characters. A page shows them as escapes, so its form would send other values than were planned.
     pub(super) fn new(
         kind: ActionKind,
         node: &'a web::Data<Node>,
         request: &'a HttpRequest,
         fields: HashMap<String, String>,
         seen: u64,
-    ) -> Result<Self, HttpError> {
-        if fields.values().any(|value| value.contains(char::is_control) || escape::line(value) != value.as_str()) {
-            return Err(invalid("a field contains control characters: remove them"));
+    ) -> Self {
+        Self { kind, node, request, seen, fields, mistake: None }
+    }
+
+    /// Refuses control characters with 400. A page shows them as escapes, so its form would send other values than were planned.
+    pub(super) fn check_characters(&self) -> Result<(), HttpError> {
+        let is_odd = |value: &str| value.contains(char::is_control) || escape::line(value) != value;
+        match self.kind.fields().iter().find(|name| is_odd(self.field(name))) {
+            Some(name) => Err(invalid_field(name, "remove the control characters")),
+            None if self.fields.values().any(|value| is_odd(value.trim())) => {
+                Err(invalid("a field contains control characters: remove them"))
+            }
+            None => Ok(()),
         }
-        Ok(Self { kind, node, request, seen, fields })
     }
 
     /// The value of a field; empty if it is missing.
     pub(super) fn field(&self, name: &str) -> &str {
         self.fields.get(name).map_or("", |value| value.trim())
+    }
+
+    /// The names or patterns in a field, which spaces or commas separate.
+    pub(super) fn words(&self, name: &str) -> Vec<String> {
+        let words = self.field(name).split_whitespace().flat_map(patterns::listed);
+        words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// A field with the reason why its text was refused, if it was.
+    pub(super) fn with_mistake<'f>(&'f self, field: TextField<'f>) -> TextField<'f> {
+        let mistake = self.mistake.as_ref().filter(|mistake| mistake.field == Some(field.name));
+        TextField { error: mistake.map(|mistake| mistake.reason.as_str()), ..field }
+    }
+
+    /// The form whose address shows the plan for the same again.
+    pub(super) fn plan_form(&self) -> ActionForm {
+        if self.kind.has_inputs() { self.form().with("review", 1) } else { self.form() }
     }
 
     /// The form that asks for the same again.
@@ -68,9 +95,19 @@ impl<'a> ActionStep<'a> {
 
     /// The page that offers this action. It is derived from valid names, so no link can make it another site's.
     pub(super) fn origin(&self) -> String {
+        let team = if self.kind.fields().contains(&"team") { self.field("team") } else { self.team_name() };
+        let tab = match self.kind {
+            ActionKind::AddRobot | ActionKind::RenewToken | ActionKind::RevokeToken | ActionKind::DeleteRobot => {
+                "robots"
+            }
+            ActionKind::SetRetention | ActionKind::RemoveRetention => "retention",
+            ActionKind::DeleteImages => "unused",
+            ActionKind::RestoreRepository => "deleted",
+            _ => "members",
+        };
         let repository = checked_repository(self.request).or_else(|| self.field("repository").parse().ok());
         match repository {
-            _ if is_name(self.team_name()) => addresses::of_team(self.team_name()),
+            _ if is_name(team) => format!("{}?tab={tab}", addresses::of_team(team)),
             Some(repository) if self.kind != ActionKind::RestoreRepository => addresses::of_repository(repository),
             _ => "/".to_owned(),
         }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use flotilla_raft::{Actor, Condition, Tag, TagChange, TagVersion, actor};
-use flotilla_storage::Digest;
+use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
 use super::dialogs::ActionPlan;
+use super::images::joined;
 use super::kinds::{ActionKind, PageAction};
 use super::offers::TAGS_MAX;
 use super::results::ActionResult;
@@ -15,9 +16,11 @@ use crate::api::deletions;
 use crate::api::tags::{restore_tags, roll_back};
 use crate::api::transaction::change_tags;
 use crate::http::error::{Code, HttpError, blocking_http};
-use crate::pages::{addresses, ui};
+use crate::pages::addresses;
+use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::maintenance::PlannedDeletion;
 use crate::registry::oci::rollback::RestorableTag;
+use crate::registry::undo::ImageRevival;
 use crate::registry::view::Repository;
 
 /// The most tags that a sentence names.
@@ -37,21 +40,52 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
     let repository = Repository::of(step.request)?;
     let transitions = deletions(step, &repository).await?;
     change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
+    let is_cache = step.node.fetcher.is_cached(repository.name())?;
+    let deletion = PlannedDeletion { tags: tags_of(&transitions), digests: Vec::new() };
+    let preview = deletions::preview(step.node, step.request, deletion).await?;
+    let frees_space = preview.frees.as_ref().is_some_and(|frees| frees.bytes > 0);
+    let left = if is_cache || frees_space { Vec::new() } else { left_without_tag(&repository, &transitions).await? };
     let facts = html! {
         p {
             "This deletes " (ui::counted(transitions.len() as u64, "tag", "tags")) " of " code { (repository.name().as_str()) } ". "
-            "Pulls by a deleted tag fail. Its image can still be pulled by its digest, unless a rule deletes images without a tag. "
-            "To make room in a quota, select the images in the list, and delete these."
+            "Pulls by a deleted tag fail. Its image can still be pulled by its digest, unless a rule deletes images without a tag."
         }
+        @if !left.is_empty() { (space_notice(&repository, &left)) }
         (table(&transitions))
     };
-    let undo = match step.node.fetcher.is_cached(repository.name())? {
+    let undo = match is_cache {
         true => "This repository is a cache, so the next pull fetches a tag again.".to_owned(),
         false => format!("You can undo this until {}.", step.kept_until(repository.name())),
     };
-    let deletion = PlannedDeletion { tags: tags_of(&transitions), digests: Vec::new() };
-    let warnings = deletions::warnings(step.node, step.request, deletion).await?;
-    Ok(ActionPlan { warnings, ..ActionPlan::new(facts, undo) })
+    Ok(ActionPlan::of_deletion(&facts, undo, preview))
+}
+
+/// The images that would have no tag after some deletions.
+async fn left_without_tag(repository: &Repository, transitions: &[TagTransition]) -> Result<Vec<Digest>, HttpError> {
+    let repository = repository.clone();
+    let deleted = tags_of(transitions);
+    let images = BTreeSet::from_iter(transitions.iter().filter_map(|transition| transition.before));
+    blocking_http(move || {
+        let mut left = Vec::new();
+        for image in images {
+            let tags = repository.tags_of(&image, None, TAGS_MAX + 1)?;
+            if tags.iter().all(|tag| deleted.contains(tag)) && !repository.images().is_listed(&image)? {
+                left.push(image);
+            }
+        }
+        Ok::<_, StorageError>(left)
+    })
+    .await
+}
+
+/// Says that images stay without a tag, and offers to delete them instead.
+fn space_notice(repository: &Repository, images: &[Digest]) -> Markup {
+    let (sentence, label) = match images {
+        [_] => ("The image stays without a tag, and still takes up space.", "Delete the image instead"),
+        _ => ("Images stay without a tag, and still take up space.", "Delete these images instead"),
+    };
+    let address = ActionKind::DeleteImages.of(repository).with("images", joined(images)).address();
+    ui::notice(Tone::Info, &html! { p { (sentence) } p { a.button.danger href=(address) { (Icon::Delete) (label) } } })
 }
 
 /// Deletes all of the tags, or none.
@@ -78,6 +112,8 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
         // Only a transaction has a dry run, and that would miss the image.
         step.node.fetcher.check_push(repository.name())?;
         step.node.second_sites.check_change(repository.name())?;
+        let images = transitions.iter().filter_map(|transition| transition.after).collect();
+        ImageRevival::plan(&step.node.consensus, repository.name(), images).await?;
     } else {
         change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
     }

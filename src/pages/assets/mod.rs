@@ -29,7 +29,8 @@ const STYLES: &str = concat!(
     include_str!("components.css"),
     include_str!("pages.css")
 );
-const SCRIPTS: &str = concat!(include_str!("keys_and_copying.js"), include_str!("live_update.js"));
+const SCRIPTS: &str =
+    concat!(include_str!("keys_and_copying.js"), include_str!("forms.js"), include_str!("live_update.js"));
 
 pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| Asset::new(STYLES, "css", "text/css; charset=utf-8"));
 pub(super) static SCRIPT: LazyLock<Asset> =

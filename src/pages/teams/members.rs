@@ -41,11 +41,18 @@ fn table(team: &Team, members: &BTreeMap<String, Vec<TeamMember>>, offers: &Offe
         th { "Access" }
         (ui::buttons_heading())
     };
+    let edit =
+        |rule: &TeamMember| offers.button(&PageAction::ChangeMember { team: team.name.clone(), member: rule.clone() });
     let rows = html! { @for (who, rules) in paging.rows(members) {
         tr {
             td.name { (client_name(who)) }
-            td.wrap { @for rule in rules { (right(rule, &team.paths)) } }
-            td.buttons { (offers.button(&PageAction::RemoveMember { team: team.name.clone(), who: who.clone() })) }
+            td.wrap { @for rule in rules {
+                div.row { (right(rule, &team.paths)) @if rules.len() > 1 { (edit(rule)) } }
+            } }
+            td.buttons {
+                @if let [only] = rules.as_slice() { (edit(only)) " " }
+                (offers.button(&PageAction::RemoveMember { team: team.name.clone(), who: who.clone() }))
+            }
         }
     } };
     html! {

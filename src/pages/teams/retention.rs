@@ -51,7 +51,8 @@ pub(super) async fn tab(
     let content = html! {
         (listed)
         p.muted {
-            "A tag that a rule selects is deleted, unless some rule keeps it. Rules that administrators "
+            "A tag that a rule selects is deleted, unless some rule keeps it. " strong { "A rule also deletes images without a tag." }
+            " Rules that administrators "
             "have written for wider paths apply as well, and are not listed here."
         }
         p { "The form of a rule shows what would be deleted, and so does this command:" }

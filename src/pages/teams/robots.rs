@@ -7,7 +7,7 @@ use super::overview::{ManagedElsewhere, TeamOverview};
 use super::parts::{Paging, right, time_left};
 use crate::pages::actions::{Offers, PageAction};
 use crate::pages::ui::{self, Icon, Tone};
-use crate::registry::view::TeamRobot;
+use crate::registry::view::{TeamRobot, TeamToken};
 
 /// How long before its expiry a token is pointed out, in milliseconds.
 const EXPIRES_SOON_MS: u64 = 14 * 24 * 60 * 60 * 1000;
@@ -15,8 +15,8 @@ const EXPIRES_SOON_MS: u64 = 14 * 24 * 60 * 60 * 1000;
 /// The number of robots, for the top of the page; nothing if the client may not read them.
 pub(super) fn figure(overview: &TeamOverview) -> Markup {
     let Some(robots) = &overview.robots else { return html! {} };
-    let lasts = |expiry_ms: &Option<u64>| expiry_ms.is_none_or(|time_ms| time_ms > overview.now_ms + EXPIRES_SOON_MS);
-    let remark = match robots.iter().filter(|(robot, _)| !robot.expiries_ms.iter().any(lasts)).count() {
+    let lasts = |token: &TeamToken| token.expiry_ms.is_none_or(|time_ms| time_ms > overview.now_ms + EXPIRES_SOON_MS);
+    let remark = match robots.iter().filter(|(robot, _)| !robot.tokens.iter().any(lasts)).count() {
         0 if robots.is_empty() => html! { "For CI and other programs" },
         0 => html! { "Each has a valid token" },
         due => ui::badge(Tone::Warning, None, ui::counted(due as u64, "needs a new token", "need new tokens")),
@@ -50,6 +50,7 @@ fn row(overview: &TeamOverview, offers: &Offers, robot: &TeamRobot, from: Option
     let subject = Actor::Robot(&robot.name).to_string();
     let rules = overview.members.as_ref().and_then(|members| members.get(&subject));
     let renew = PageAction::RenewToken { team: team.name.clone(), robot: robot.name.clone() };
+    let revoke = PageAction::RevokeToken { team: team.name.clone(), robot: robot.name.clone() };
     let delete = PageAction::DeleteRobot { team: team.name.clone(), robot: robot.name.clone() };
     html! { tr {
         td.name {
@@ -57,8 +58,14 @@ fn row(overview: &TeamOverview, offers: &Offers, robot: &TeamRobot, from: Option
             @if let Some(from) = from { small { "It comes from " (from.place()) ". Change it there." } }
         }
         td {
-            @if robot.expiries_ms.is_empty() { (ui::badge(Tone::Bad, None, "No valid token")) }
-            @for expiry_ms in robot.expiries_ms.iter().rev() { div { (token(overview.now_ms, *expiry_ms)) } }
+            @if robot.tokens.is_empty() { (ui::badge(Tone::Bad, None, "No valid token")) }
+            @for (number, token) in robot.tokens.iter().rev().enumerate() { div {
+                div.row {
+                    span { @if number > 0 { "Older: " } (expiry(overview.now_ms, token.expiry_ms)) }
+                    @if number > 0 { (offers.button(&revoke)) }
+                }
+                small { "Created " (ui::ago(overview.now_ms, token.created_ms)) @if token.may_be_older { " or earlier" } }
+            } }
         }
         td.wrap {
             @if rules.is_none() { span.muted { "Not a member yet" } }
@@ -68,7 +75,7 @@ fn row(overview: &TeamOverview, offers: &Offers, robot: &TeamRobot, from: Option
     } }
 }
 
-fn token(now_ms: u64, expiry_ms: Option<u64>) -> Markup {
+fn expiry(now_ms: u64, expiry_ms: Option<u64>) -> Markup {
     let Some(expiry_ms) = expiry_ms else { return html! { "Never expires" } };
     if expiry_ms <= now_ms {
         return ui::badge(Tone::Bad, Some(Icon::Warning), html! { "Expired " (ui::ago(now_ms, expiry_ms)) });

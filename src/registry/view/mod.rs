@@ -34,7 +34,7 @@ use crate::values::text::bare;
 pub(crate) use blocked_blobs::BlockedBlobs;
 pub(crate) use content::{Grant, Handout, Item, Purpose};
 pub(crate) use repository::Repository;
-pub(crate) use team::{TeamPulls, TeamRobot};
+pub(crate) use team::{TeamPulls, TeamRobot, TeamToken};
 
 /// How many repositories a list reads at a time after its first batch, if that batch contained hidden repositories.
 const SCAN_BATCH: usize = 1000;
@@ -336,6 +336,11 @@ impl View {
     /// See [`has_history`].
     pub(crate) fn has_history(&self, mark: HistoryMark) -> Result<bool, StorageError> {
         has_history(&self.registry, mark)
+    }
+
+    /// See [`Registry::marked_revisions`]. The mark must be derived from the name of an account that has asked for this.
+    pub(crate) fn marked_revisions(&self, mark: u64, since: u64) -> Result<Option<Vec<u64>>, StorageError> {
+        self.registry.marked_revisions(mark, since)
     }
 
     /// Whether the settings let the pages change anything; `None` if this release cannot read them.

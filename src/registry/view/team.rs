@@ -28,8 +28,17 @@ pub(crate) struct TeamView {
 /// A robot of a team, without its secrets.
 pub(crate) struct TeamRobot {
     pub(crate) name: String,
-    /// When each token that was not revoked expires, in milliseconds since the Unix epoch; `None` if it never does.
-    pub(crate) expiries_ms: Vec<Option<u64>>,
+    /// Those that were not revoked, the newest last.
+    pub(crate) tokens: Vec<TeamToken>,
+}
+
+/// A token of a robot. Times are in milliseconds since the Unix epoch.
+pub(crate) struct TeamToken {
+    /// `None` if it never expires.
+    pub(crate) expiry_ms: Option<u64>,
+    pub(crate) created_ms: u64,
+    /// Whether an earlier version of the robot, which is no longer kept, may have had it.
+    pub(crate) may_be_older: bool,
 }
 
 /// How often the images of a team were pulled.
@@ -77,16 +86,24 @@ impl View {
         robot: &DocumentName,
         token: &RobotToken,
     ) -> Result<Option<Duration>, StorageError> {
-        let mut stored_at = None;
-        let mut before = None;
-        while let Some((revision, version)) = self.registry.document_version(robot, before)?
-            && version.text.is_some_and(|text| token.is_in(&text))
-        {
-            stored_at = Some(Duration::from_millis(version.time_ms));
-            before = Some(revision);
-        }
-        Ok(stored_at.and_then(|stored_at| token.lifetime(stored_at)))
+        let first = first_version(&self.registry, robot, |text| token.is_in(text))?;
+        Ok(first.and_then(|(_, stored_ms)| token.lifetime(Duration::from_millis(stored_ms))))
     }
+}
+
+/// The revision and the time of the kept version since which a robot has had a token; `None` if it does not have it.
+fn first_version(
+    registry: &Registry,
+    robot: &DocumentName,
+    has_token: impl Fn(&str) -> bool,
+) -> Result<Option<(u64, u64)>, StorageError> {
+    let mut first = None;
+    while let Some((revision, version)) = registry.document_version(robot, first.map(|(revision, _)| revision))?
+        && version.text.is_some_and(|text| has_token(&text))
+    {
+        first = Some((revision, version.time_ms));
+    }
+    Ok(first)
 }
 
 impl TeamView {
@@ -123,15 +140,26 @@ impl TeamView {
             if robot.team.as_ref() != Some(&self.team.name) {
                 continue;
             }
-            let mut expiries_ms = Vec::new();
+            let mut tokens = Vec::new();
             for token in &robot.tokens {
                 if token.hash().is_some_and(|hash| !disabled.contains(&account_secret(&robot.name, &hash).named)) {
-                    expiries_ms.push(token.expires_at().map(|time| time.as_millis() as u64));
+                    tokens.push(self.token(&robot, token)?);
                 }
             }
-            robots.push(TeamRobot { name: robot.name.clone(), expiries_ms });
+            robots.push(TeamRobot { name: robot.name.clone(), tokens });
         }
         Ok(Some(robots))
+    }
+
+    fn token(&self, robot: &Robot, token: &RobotToken) -> Result<TeamToken, StorageError> {
+        let first = match DocumentName::new(DocumentKind::Robot, &robot.name) {
+            // Parsing each version of each robot would slow the page down.
+            Ok(name) => first_version(&self.registry, &name, |text| text.contains(&token.sha256))?,
+            Err(_) => None,
+        };
+        let (revision, created_ms) = first.unwrap_or_default();
+        let expiry_ms = token.expires_at().map(|time| time.as_millis() as u64);
+        Ok(TeamToken { expiry_ms, created_ms, may_be_older: revision <= self.registry.history_floor()? })
     }
 
     /// The retention rules in force within its paths, as `RetentionRules::in_words` gives them; `None` if a document

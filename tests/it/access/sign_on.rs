@@ -107,9 +107,12 @@ async fn foreign_responses_are_refused(setup: &Setup<'_>) -> Result<()> {
         ("unused", "nobody", "access_denied (no such person)"),
     ] {
         let mut visitor = Visitor::default();
-        let request = with_parameter(&visitor.begin(node, "/").await?, name, &"a".repeat(43));
+        let request = with_parameter(&visitor.begin(node, "/ui/teams").await?, name, &"a".repeat(43));
         let back = Visitor::at_issuer(issuer, &request, person).await?;
-        says(visitor.get(node, &back).await?, 403, reason).context(name)?;
+        let refusal = visitor.get(node, &back).await?;
+        let remembers_page = refusal.text().contains(r#"name="next" value="/ui/teams""#);
+        ensure!(remembers_page || name == "state", "{name}: {}", refusal.text());
+        says(refusal, 403, reason).context(name)?;
         ensure!(!visitor.has_session(node).await?, "{name}");
     }
     let mut visitor = Visitor::default();
@@ -250,8 +253,9 @@ async fn a_session_changes_nothing(setup: &Setup<'_>) -> Result<()> {
         for form in ["", "proof=", &foreign] {
             says(alice.send(Method::POST, node, path, form).await?, 403, "does not belong to your session")?;
         }
-        alice.get(node, path).await?.expect(&[405])?;
     }
+    alice.get(node, "/logout").await?.expect(&[405])?;
+    ensure!(!alice.get(node, "/ui/account/token").await?.expect(&[200])?.text().contains("flotilla-user-"));
     let proof = alice.proof(node).await?;
     alice.send(Method::POST, node, "/logout", &proof).await?.expect(&[303])?;
     ensure!(!alice.has_session(node).await?);
@@ -262,6 +266,11 @@ async fn a_token_makes_no_other(setup: &Setup<'_>) -> Result<()> {
     let mut alice = setup.visitor("alice").await?;
     let node = setup.url(1);
     let personal = alice.token(node).await?;
+    // The form was shown before this browser had a token.
+    let repeated = format!("{}&last=", alice.proof(node).await?);
+    says(alice.send(Method::POST, setup.url(2), "/ui/account/token", &repeated).await?, 409, "Create another token")?;
+    let wrong = alice.send(Method::POST, node, "/login", &login_form("bob", "wrong")).await?.expect(&[401])?.text();
+    ensure!(wrong.contains("Wrong name or password.") && !wrong.contains("create a token"), "{wrong}");
     let client = setup.client(&personal);
     client.push("payments/app", "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
     says(client.get("/api/v1/repositories/payments/app/tags/v1/history").await?, 200, "user:corp/alice")?;

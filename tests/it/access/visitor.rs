@@ -99,7 +99,7 @@ fn path(url: &Url) -> String {
     format!("{}?{}", url.path(), url.query().unwrap_or_default())
 }
 
-fn between(text: &str, before: &str, after: &str) -> Result<String> {
+pub(super) fn between(text: &str, before: &str, after: &str) -> Result<String> {
     let found = text.split_once(before).and_then(|(_, rest)| rest.split_once(after));
     Ok(found.with_context(|| format!("no {before} in {text}"))?.0.to_owned())
 }

@@ -8,7 +8,7 @@ use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
 use super::token;
-use super::visitor::Visitor;
+use super::visitor::{Visitor, between};
 use crate::fixture::{SOON, add, command, on_cluster_with, succeeds, tags_of, want};
 
 const REVOKE: &str = "/api/v1/account/revoke";
@@ -150,7 +150,9 @@ fn people_end_their_own_tokens_and_sessions() -> Result<()> {
         let mut stolen = bobs_browser.clone();
         bobs_browser.send(Method::POST, node, "/ui/account/revoke", "proof=").await?.expect(&[403])?;
         let proof = bobs_browser.proof(node).await?;
-        bobs_browser.send(Method::POST, node, "/ui/account/revoke", &proof).await?.expect(&[200])?;
+        let plan = bobs_browser.get(node, "/ui/account/revoke").await?.expect(&[200])?.text();
+        let form = format!("{proof}&shown={}", between(&plan, r#"name="shown" value=""#, "\"")?);
+        bobs_browser.send(Method::POST, node, "/ui/account/revoke", &form).await?.expect(&[200])?;
         ensure!(bobs_browser.cookies.is_empty() && !stolen.has_session(node).await?);
         bob.get("/v2/").await?.expect(&[401])?;
 

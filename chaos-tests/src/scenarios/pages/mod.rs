@@ -8,6 +8,7 @@ mod defects;
 mod outage;
 mod reading;
 mod releases;
+mod repeats;
 mod speed;
 mod tour;
 mod trials;
@@ -59,6 +60,8 @@ enum PagesPart {
     Outage,
     /// Tries each action with each kind of account, and one by keyboard.
     Actions,
+    /// Sends each form after its session has expired, with a double click, and again.
+    Repeats,
 }
 
 /// Fills a registry and tries its pages.
@@ -94,6 +97,9 @@ async fn run(cluster: &Cluster, partner: &Cluster, options: &PagesOptions) -> Re
     }
     if is_wanted(PagesPart::Actions) {
         say("tried each action with each account", actions::try_all(&driver, &users, &finder)).await?;
+    }
+    if is_wanted(PagesPart::Repeats) {
+        say("sent each form repeatedly", repeats::try_all(&driver, &users, &finder)).await?;
     }
     // Last, because the cluster needs a while to recover.
     if is_wanted(PagesPart::Outage) {

@@ -78,6 +78,11 @@ impl<'a> BrowserWindow<'a> {
         self.go("/login").await?;
         // The page before may have complained that its session has ended.
         self.browser.browser_log().await?;
+        self.enter_password(kind).await
+    }
+
+    /// Fills in the login page, unless the account is anonymous.
+    pub(super) async fn enter_password(&self, kind: AccountKind) -> Result<()> {
         let Some(password) = self.users.password(kind) else { return Ok(()) };
         self.fill("Name", kind.name()).await?;
         self.fill("Password", password).await?;
@@ -117,6 +122,11 @@ impl<'a> BrowserWindow<'a> {
     /// The result of a script.
     pub(super) async fn run<T: DeserializeOwned>(&self, script: &str, arguments: Vec<Value>) -> Result<T> {
         Ok(self.browser.execute(script.to_owned(), arguments).await?.convert()?)
+    }
+
+    /// Runs a script that loads another page, and waits for that.
+    pub(super) async fn run_and_leave(&self, script: &str, arguments: Vec<Value>) -> Result<()> {
+        self.leave(async { self.run::<Value>(script, arguments).await.map(drop) }).await
     }
 
     /// The link or button with these words. Unless `row` is empty, it is in a row with that text.

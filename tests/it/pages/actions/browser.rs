@@ -112,6 +112,13 @@ impl FormBrowser {
         self.confirm(&PostForm::only_in(result)?).await
     }
 
+    /// Sends a form that has made its change before, and returns the page.
+    pub(super) async fn was_sent(&self, form: &PostForm) -> Result<String> {
+        let page = self.post(form, &[]).await?.expect(&[409])?.text();
+        ensure!(page.contains("Already sent") && !page.contains("othing was changed"), "{page}");
+        Ok(page)
+    }
+
     /// Sends a form whose plan no longer holds.
     pub(super) async fn is_outdated(&self, form: &PostForm) -> Result<()> {
         let page = self.post(form, &[]).await?.expect(&[412])?.text();

@@ -33,7 +33,8 @@ const REBOUND: [&[(&str, &str)]; 2] = [
 /// Gives each action something to do. Returns the addresses of their plans, because no link leads to those that need input.
 async fn fill(root: &Client) -> Result<Vec<String>> {
     root.apply(TEAMS).await?;
-    let robot = format!("{{kind: robot, name: pay.ci, team: pay, tokens: [{{sha256: {}}}]}}", "ab".repeat(32));
+    let [older, newer] = ["ab", "cd"].map(|byte| byte.repeat(32));
+    let robot = format!("{{kind: robot, name: pay.ci, team: pay, tokens: [{{sha256: {older}}}, {{sha256: {newer}}}]}}");
     root.apply(&robot).await?;
     root.apply("{kind: access, name: pay, rules: [{who: ['robot:pay.ci'], may: pull, repositories: ['pay/**']}]}")
         .await?;
@@ -42,6 +43,8 @@ async fn fill(root: &Client) -> Result<Vec<String>> {
     push(root, "pay/app", "v1").await?;
     push(root, "pay/app", "gone").await?;
     push(root, "pay/old", "v1").await?;
+    let deleted = push(root, "pay/app", "deleted").await?.digest;
+    root.delete(&format!("/v2/pay/app/manifests/{deleted}")).await?.expect(&[202])?;
     root.delete("/v2/pay/app/manifests/gone").await?.expect(&[202])?;
     root.delete("/api/v1/repositories/pay/old").await?.expect(&[200])?;
     let plans = [
@@ -60,6 +63,9 @@ async fn fill(root: &Client) -> Result<Vec<String>> {
         "delete-images/pay/app?untagged=1",
         "set-retention/pay?patterns=pay&keep_newest=5&review=1",
         super::REMOVE_RULE,
+        &format!("restore-images/pay/app?images={deleted}&review=1"),
+        "change-member/pay?who=robot:pay.ci&rule=pull+pay/**&may=push&patterns=pay/app&review=1",
+        "revoke-token/pay?robot=pay.ci",
     ]
     .map(|plan| format!("/ui/actions/{plan}"));
     Ok(plans.to_vec())
@@ -87,7 +93,7 @@ async fn crawl(browser: &FormBrowser, plans: &[String]) -> Result<BTreeMap<Strin
             ensure!(policy.contains("frame-ancestors 'none'") && policy.contains("form-action 'self'"), "{address}");
             let is_its_route = |route: &&String| match route.split_once('{') {
                 Some((start, _)) => form.path.starts_with(start),
-                None => form.path == **route,
+                None => form.path.split('?').next() == Some(route.as_str()),
             };
             let route = routes.iter().find(is_its_route).with_context(|| format!("{} has no route", form.path))?;
             forms.entry(route.clone()).or_insert(form);

@@ -2,6 +2,7 @@
 
 mod browser;
 mod forgery;
+mod once;
 mod situations;
 mod team_lead;
 
@@ -82,20 +83,23 @@ fn on_teams(test: impl AsyncFnOnce(&Cluster, &Client, &FormBrowser) -> Result<()
 }
 
 /// Every action in an order in which each has something to do, with what it needs.
-fn all_actions(name: &str, revision: u64) -> Vec<(&'static str, String)> {
+fn all_actions(name: &str, revision: u64, replaced: &str) -> Vec<(&'static str, String)> {
     vec![
         ("manage", format!("roll-back-tag/pay/{name}?tag=v1&revision={revision}")),
         ("manage", format!("delete-tags/pay/{name}?tags=v1")),
         ("manage", format!("restore-tags/pay/{name}?tags=v1")),
         ("push", format!("promote?repository=pay/{name}&image=v1&to=pay/prod/{name}&review=1")),
         ("manage", format!("delete-images/pay/{name}?untagged=1")),
+        ("manage", format!("restore-images/pay/{name}?images={replaced}&review=1")),
         ("own", "set-retention/pay?patterns=pay/**&keep_newest=50&review=1".to_owned()),
         ("own", REMOVE_RULE.to_owned()),
         ("manage", format!("delete-repository/pay/{name}")),
         ("manage", format!("restore-repository/pay/{name}")),
         ("own", format!("add-robot/pay?name=pay.{name}&days=30&may=push&patterns=pay/**&review=1")),
         ("own", format!("renew-token/pay?robot=pay.{name}&days=never&review=1")),
+        ("own", format!("revoke-token/pay?robot=pay.{name}")),
         ("own", format!("add-member/pay?kind=group&name={name}&may=pull&patterns=pay/docs&review=1")),
+        ("own", format!("change-member/pay?who=group:{name}&rule=pull+pay/docs&may=push&patterns=pay/docs&review=1")),
         ("own", format!("remove-member/pay?who=group:{name}")),
         ("own", "revert-members/pay".to_owned()),
         ("own", format!("delete-robot/pay?robot=pay.{name}")),
@@ -105,7 +109,7 @@ fn all_actions(name: &str, revision: u64) -> Vec<(&'static str, String)> {
 #[test]
 fn each_kind_of_account_can_do_what_it_can_do_by_the_api() -> Result<()> {
     let actions = posting_routes()?.iter().filter(|route| route.starts_with("/ui/actions/")).count();
-    ensure!(all_actions("", 0).len() == actions, "an action is missing from this test");
+    ensure!(all_actions("", 0, "").len() == actions, "an action is missing from this test");
     on_teams(async |cluster, root, admin| {
         let anonymous = FormBrowser::without_session(cluster.client());
         let accounts: [(&str, &[&str]); 6] = [
@@ -120,8 +124,8 @@ fn each_kind_of_account_can_do_what_it_can_do_by_the_api() -> Result<()> {
             let browser = browser_of(cluster, name).await?;
             let proof = browser.proof().await?;
             let first = push(root, &format!("pay/{name}"), "v1").await?;
-            push(root, &format!("pay/{name}"), "v1").await?;
-            for (needed, action) in all_actions(name, first.revision) {
+            let second = push(root, &format!("pay/{name}"), "v1").await?;
+            for (needed, action) in all_actions(name, first.revision, &second.digest) {
                 let address = format!("/ui/actions/{action}");
                 if may.contains(&needed) {
                     browser.act(&address).await.with_context(|| format!("{name}: {action}"))?;
@@ -176,7 +180,7 @@ async fn tags(root: &Client, owner: &FormBrowser) -> Result<()> {
     points_at(root, "pay/app", "v2", None).await?;
     owner.undo(&result).await?;
     // The tags are as they were shown, but the form has been used.
-    owner.is_outdated(&form).await?;
+    owner.was_sent(&form).await?;
     points_at(root, "pay/app", "v1", Some(&second)).await?;
 
     let roll_back = format!("/ui/actions/roll-back-tag/pay/app?tag=v1&revision={}", first.revision);
@@ -227,7 +231,8 @@ async fn repositories(root: &Client, owner: &FormBrowser) -> Result<()> {
     points_at(root, "pay/old", "v2", Some(&late)).await?;
     owner.undo(&restored).await?;
     // That form was for the first deletion.
-    owner.is_outdated(&PostForm::only_in(&deleted)?).await
+    owner.was_sent(&PostForm::only_in(&deleted)?).await?;
+    points_at(root, "pay/old", "v2", None).await
 }
 
 async fn robots(cluster: &Cluster, owner: &FormBrowser) -> Result<()> {
@@ -240,15 +245,23 @@ async fn robots(cluster: &Cluster, owner: &FormBrowser) -> Result<()> {
     ensure!(added.header("cache-control") == Some("no-store"), "a cache may keep the token");
     let first = client_in(&added.text())?;
     push(&first, "pay/ci", "v1").await?;
-    owner.is_outdated(&form).await?;
+    owner.was_sent(&form).await?;
     owner.page("/ui/actions/add-robot/pay?name=pay.ci&days=30&review=1", 409).await?;
     owner.page("/ui/actions/add-robot/pay?name=root&days=30&review=1", 403).await?;
     owner.page("/ui/actions/renew-token/pay?robot=root&days=30&review=1", 404).await?;
 
     let form = owner.plan("/ui/actions/renew-token/pay?robot=pay.ci&days=90&review=1").await?;
     let second = client_in(&owner.confirm(&form).await?)?;
-    owner.is_outdated(&form).await?;
+    owner.was_sent(&form).await?;
     first.get("/v2/").await?.expect(&[200])?;
+    let listed = owner.page("/ui/teams/pay?tab=robots", 200).await?;
+    ensure!(listed.matches("/revoke-token/pay?robot=pay.ci").count() == 1 && listed.contains("Created "), "{listed}");
+    let revoked = owner.act("/ui/actions/revoke-token/pay?robot=pay.ci").await?;
+    ensure!(revoked.contains("href=\"/ui/teams/pay?tab=robots\">Continue"), "{revoked}");
+    first.get("/v2/").await?.expect(&[401])?;
+    second.get("/v2/").await?.expect(&[200])?;
+    let foreign = owner.page("/ui/actions/add-robot/pay?name=web.deploy&days=30&review=1", 200).await?;
+    ensure!(foreign.contains("does not begin with “pay.”"), "{foreign}");
     owner.act("/ui/actions/renew-token/pay?robot=pay.ci&days=90&earlier=end&review=1").await?;
     second.get("/v2/").await?.expect(&[401])?;
 

@@ -109,7 +109,7 @@ fn a_following_site_offers_and_allows_no_change_of_its_copies() -> Result<()> {
         ensure!(!page.contains("/ui/actions/delete-") && !page.contains("/ui/actions/restore-"), "{page}");
         for action in ["delete-tags/app?tags=v1", "restore-tags/app?tags=gone", "delete-repository/app"] {
             let page = browser.page(&format!("/ui/actions/{action}"), 403).await?;
-            ensure!(page.contains("Nothing was changed"), "{page}");
+            ensure!(page.contains("Go back") && PostForm::all_in(&page)?.is_empty(), "{page}");
         }
         Ok(())
     })

@@ -5,7 +5,7 @@ use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::image::{Image, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
 use serde_json::json;
 
-use super::browser::between;
+use super::browser::{FormBrowser, PostForm, between};
 use super::{browser_of, on_teams, push};
 use crate::fixture::{add, tags_of, want};
 
@@ -35,14 +35,18 @@ fn an_owner_gets_below_the_quota_by_deleting_images() -> Result<()> {
         let delete = format!("/ui/actions/delete-images/pay?images={first}&images={second}");
         let form = owner.plan(&delete).await?;
         owner.undo(&owner.confirm(&form).await?).await?;
-        owner.is_outdated(&form).await?;
+        owner.was_sent(&form).await?;
         ensure!(push_index(root, "d").await.is_err());
-        owner.act(&delete).await?;
+        let deleted = owner.act(&delete).await?;
         root.delete(&format!("/v2/pay/manifests/{third}?platforms=true")).await?.expect(&[202])?;
         for tag in ["d", "e", "f"] {
             push_index(root, tag).await?;
         }
         ensure!(tags_of(root, "pay").await? == ["d", "e", "f"]);
+        let undo = PostForm::only_in(&deleted)?;
+        ensure!(owner.page(&undo.path, 409).await?.contains("does not fit into its quota"));
+        ensure!(owner.page("/ui/actions/restore-tags/pay?tags=a", 409).await?.contains("does not fit into its quota"));
+        ensure!(owner.post(&undo, &[]).await?.expect(&[409])?.text().contains("Nothing was changed"));
         Ok(())
     })
 }
@@ -105,4 +109,78 @@ fn colleagues_are_added_by_their_addresses_and_learn_whom_to_ask() -> Result<()>
         }
         Ok(())
     })
+}
+
+#[test]
+fn forms_and_plans_can_be_understood() -> Result<()> {
+    on_teams(async |cluster, root, _| {
+        let owner = browser_of(cluster, "owner").await?;
+        mistakes(&owner).await?;
+        lower_permission(root, &owner).await?;
+        large_retention_plan(root, &owner).await
+    })
+}
+
+async fn mistakes(owner: &FormBrowser) -> Result<()> {
+    let member = "add-member/pay?kind=group&may=pull";
+    for (form, field, reason) in [
+        (format!("{member}&name=a&patterns=api"), "patterns", "“api” is not within pay"),
+        (format!("{member}&name=a&patterns=pay/**b"), "patterns", "** must be a whole"),
+        (format!("{member}&name=a%09b&patterns=pay"), "name", "Remove the control characters"),
+        (format!("{member}&name=&patterns=pay"), "name", "Enter the name"),
+        ("add-robot/pay?name=Pay!&days=30".to_owned(), "name", "This is not a valid name"),
+        ("set-retention/pay?patterns=pay&count=tags&keep_for=6m".to_owned(), "keep_for", "Instead of 6m"),
+        ("set-retention/pay?patterns=pay&count=tags&keep_newest=99999".to_owned(), "keep_newest", "At most"),
+    ] {
+        let page = owner.get(&format!("/ui/actions/{form}&review=1"), &[]).await?.expect(&[400, 403])?.text();
+        let beside = between(&page, &format!("<input name=\"{field}\""), "</label>")?.replace(['“', '”'], "\"");
+        ensure!(beside.contains(&format!("role=\"alert\">{}", reason.replace(['“', '”'], "\""))), "{form}: {page}");
+        ensure!(!page.contains("rules[") && !page.contains("access/pay"), "{page}");
+    }
+    Ok(())
+}
+
+async fn lower_permission(root: &Client, owner: &FormBrowser) -> Result<()> {
+    let add = "/ui/actions/add-member/pay?kind=group&name=ops&patterns=pay/api,+pay/web&review=1";
+    owner.act(&format!("{add}&may=manage")).await?;
+    let plan = owner.page(&format!("{add}&may=pull"), 200).await?;
+    ensure!(plan.contains("keeps the permission manage for pay/api, pay/web"), "{plan}");
+    let edit = between(&owner.page("/ui/teams/pay", 200).await?, "/ui/actions/change-member/", "\"")?;
+    let edit = format!("/ui/actions/change-member/{edit}");
+    ensure!(owner.page(&edit, 200).await?.contains("value=\"pay/api pay/web\""));
+    let changed = owner.act(&format!("{edit}&may=pull&patterns=pay/api&review=1")).await?;
+    let rules = async || anyhow::Ok(root.get("/api/v1/documents/access/pay").await?.text());
+    let lowered = rules().await?;
+    ensure!(lowered.contains("may: pull") && !lowered.contains("manage") && !lowered.contains("pay/web"), "{lowered}");
+    owner.undo(&changed).await?;
+    ensure!(rules().await?.contains("may: manage"));
+    Ok(())
+}
+
+async fn large_retention_plan(root: &Client, owner: &FormBrowser) -> Result<()> {
+    let digest = push(root, "pay/aaa", "b0").await?.digest;
+    let change = |number| json!({"repository": "pay/aaa", "tag": format!("b{number:04}"), "digest": digest});
+    for numbers in [0..600, 600..1200] {
+        let changes = json!({"changes": Vec::from_iter(numbers.map(change))}).to_string();
+        want(root, Method::POST, "/api/v1/transactions", &[("content-type", "application/json")], changes, &[200])
+            .await?;
+    }
+    for tag in ["1.0", "1.1", "1.2"] {
+        push(root, "pay/svc", tag).await?;
+    }
+    let set = "/ui/actions/set-retention/pay?review=1&keep_newest=2&patterns=";
+    let plan = owner.page(&format!("{set}pay/**"), 200).await?;
+    ensure!(plan.contains("would delete 1,200 tags") && plan.contains("listed=pay%2Fsvc\">1 tag<"), "{plan}");
+    let mut page = owner.page(&format!("{set}pay/**&listed=pay/aaa"), 200).await?;
+    let mut listed = page.matches("pay/aaa:b").count();
+    while let Ok(next) = between(&page, "rel=\"next\" href=\"", "\"") {
+        page = owner.page(&next, 200).await?;
+        listed += page.matches("pay/aaa:b").count();
+    }
+    ensure!(listed == 1199, "{listed} tags are listed");
+
+    root.apply("{kind: retention, rules: [{repositories: '**', keep_for: 90d}]}").await?;
+    let plan = owner.page(&format!("{set}pay/svc"), 200).await?;
+    ensure!(plan.contains("would delete 0 tags") && plan.contains("not pushed for 90"), "{plan}");
+    Ok(())
 }
