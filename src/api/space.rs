@@ -103,16 +103,17 @@ impl SpaceReport {
                 }
             }
         }
-        let mut found = view.space(rules, holders, ROWS_MAX)?;
-        found.repositories.sort_by_key(|(_, space)| Reverse((space.present_bytes(), space.deleted_bytes)));
+        let found = view.space(rules, holders, ROWS_MAX)?;
         let repositories = found
             .repositories
             .into_iter()
             .map(|(repository, space)| RepositorySpace { repository: repository.into(), space: space.into() });
+        let mut repositories = Vec::from_iter(repositories);
+        repositories.sort_by_cached_key(RepositorySpace::rank);
         Ok(Self {
             path: path.to_string(),
             total: found.total.into(),
-            repositories: repositories.collect(),
+            repositories,
             deleted_until: found.deleted_until_ms.map(|time_ms| to_second(time_ms.div_ceil(1000))),
             quotas,
             is_complete: found.is_complete,
@@ -140,6 +141,14 @@ impl SpaceReport {
             parts.push(part("unfinished", self.total.unfinished_bytes, explanation));
         }
         parts
+    }
+}
+
+impl RepositorySpace {
+    /// Its place in a report.
+    pub(crate) fn rank(&self) -> (Reverse<u64>, String) {
+        let SpaceUse { tagged_bytes, untagged_bytes, unfinished_bytes, .. } = self.space;
+        (Reverse(tagged_bytes.saturating_add(untagged_bytes).saturating_add(unfinished_bytes)), self.repository.clone())
     }
 }
 

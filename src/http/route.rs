@@ -220,6 +220,7 @@ pub(crate) static PAGES: &[Resource] = {
         Resource::new("/ui/running", CaughtUp, &[("GET", AUDIT)]),
         Resource::new("/ui/audit", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/ui/search", CaughtUp, &[("GET", PULL)]),
+        Resource::new("/ui/storage", CaughtUp, &[("GET", OPEN)]).personal(),
         Resource::new("/ui/vulnerabilities", CaughtUp, &[("GET", PULL)]),
         Resource::new("/ui/teams", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),
         Resource::new("/ui/teams/{team}", CaughtUp, &[("GET", AUDIT)]).also_for_owners(),

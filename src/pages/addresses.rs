@@ -47,6 +47,16 @@ pub(super) fn of_path(path: impl Display) -> String {
     format!("/?path={path}")
 }
 
+/// The untagged images of a repository.
+pub(super) fn of_untagged(repository: impl Display) -> String {
+    format!("{}?untagged", of_repository(repository))
+}
+
+/// What takes the space of a repository or a path.
+pub(super) fn of_storage(path: impl Display) -> String {
+    format!("/ui/storage?path={path}")
+}
+
 /// The login page that leads to another page afterwards.
 pub(super) fn of_login(next: &str) -> String {
     format!("/login?next={}", in_query(next))

@@ -21,6 +21,7 @@ mod paging;
 mod repositories;
 mod repository;
 mod search;
+mod storage;
 mod teams;
 mod ui;
 mod verdict;
@@ -48,6 +49,7 @@ pub(crate) fn configure(routes: &mut web::ServiceConfig) {
         .configure(teams::configure)
         .route("/audit", web::get().to(audit::show))
         .route("/search", web::get().to(search::show))
+        .route("/storage", web::get().to(storage::show))
         .route("/vulnerabilities", web::get().to(vulnerabilities::show))
         .route("/static/{file}", web::get().to(assets::file))
         .route("/attachments/{repository:.+}", web::get().to(image::download))

@@ -89,6 +89,12 @@ fn a_shared_layer_counts_once_and_a_full_quota_says_when_there_will_be_room() ->
             report["deleted_until"].is_string() && report["repositories"][5]["repository"] == "team/ci",
             "{report}"
         );
+        let page = client.get("/ui/storage?path=team/").await?.expect(&[200])?.text();
+        ensure!(
+            ["Untagged", "1.0 MiB", "3.0 MiB of 3.5 MiB", "team/ci?untagged"].iter().all(|said| page.contains(said)),
+            "{page}"
+        );
+        ensure!(client.get("/ui/storage?path=Team!").await?.expect(&[400])?.text().contains(r#"value="Team!""#));
 
         client.apply("kind: retention\nquotas: [{path: team, limit: 3.1MiB}]").await?;
         let metrics = client.get("/metrics").await?.text();

@@ -75,6 +75,7 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
     };
     let (target, tag) = place(step, &shown.target)?;
     step.unchanged_tag(&target, &tag).await?;
+    let removal = removal(&target, &tag, &shown)?;
     let Promoted { revision, warnings, .. } = promote(step, false, std::slice::from_ref(&shown)).await?;
 
     let sentence = format!("You promoted {} to {}.", source(step)?, shown.target);
@@ -82,6 +83,11 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
     result.warnings = warnings;
     if let Some(action) = undo_action(&target, tag, &shown, revision.saturating_sub(1)) {
         result.undo = step.undo_by(action).await;
+    }
+    if result.undo.is_some()
+        && let Some(removal) = removal
+    {
+        result.undo = step.undo_by(removal).await;
     }
     Ok(result)
 }
@@ -122,6 +128,18 @@ fn undo_action(target: &Repository, tag: Tag, image: &PromotedImage, revision: u
         Some(previous) if previous == image.digest => None,
         Some(_) => Some(PageAction::RollBackTag { repository, tag, revision }),
     }
+}
+
+/// The action that also removes the repository or the image, if the promotion is about to create it with a new tag.
+fn removal(target: &Repository, tag: &Tag, image: &PromotedImage) -> Result<Option<PageAction>, HttpError> {
+    let repository = target.name().clone();
+    if !target.exists()? {
+        return Ok(Some(PageAction::DeleteRepository { repository }));
+    }
+    if image.previous.is_some() || target.manifest(&image.digest)?.is_some() {
+        return Ok(None);
+    }
+    Ok(Some(PageAction::DeleteImage { repository, image: image.digest, tags: vec![tag.clone()] }))
 }
 
 fn replaced(image: &PromotedImage) -> Markup {

@@ -72,7 +72,11 @@ async fn trouble(node: &web::Data<Node>, client: &Client) -> Result<Markup, Http
 
 fn heading(path: &str, client: &Client) -> Heading {
     let mut heading = match path.parse::<RepositoryName>() {
-        Ok(name) => Heading { crumbs: addresses::crumbs_to(&name), ..Heading::new(format!("Repositories in {path}")) },
+        Ok(name) => Heading {
+            crumbs: addresses::crumbs_to(&name),
+            buttons: Some(html! { a.button href=(addresses::of_storage(&name)) { "Storage" } }),
+            ..Heading::new(format!("Repositories in {path}"))
+        },
         Err(_) => Heading::new("Repositories"),
     };
     if client.has_session() && client.is_user() {

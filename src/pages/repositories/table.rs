@@ -62,7 +62,8 @@ pub(super) fn rows(asked: &ListQuery, rows: &[RepositoryRow], now_ms: u64) -> Ma
         (release_cells(row))
         td.number data-label="Pulls" { @if let Some(pulls) = row.sized.pulls { (ui::number(pulls)) } @else { "–" } }
         td.number data-label="Size" {
-            (ByteSize(row.sized.bytes))
+            (ByteSize(row.sized.present_bytes()))
+            @if row.sized.deleted_bytes > 0 { div { small { "and " (ByteSize(row.sized.deleted_bytes)) " deleted" } } }
             @if asked.order == ListOrder::Growth { (growth(row.sized.growth_bytes)) }
         }
         td.number data-label="Pushed" { (ui::ago_at(now_ms, row.sized.pushed.as_deref().unwrap_or_default())) }

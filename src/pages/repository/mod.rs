@@ -131,7 +131,9 @@ impl RepositoryPage<'_> {
             title: self.name.to_string(),
             badges: Some(badges),
             lead: (has_description || has_source).then_some(lead),
-            buttons: contents.exists.then(|| self.offers.button(&delete)),
+            buttons: contents.exists.then(|| {
+                html! { a.button href=(addresses::of_storage(self.name)) { "Storage" } (self.offers.button(&delete)) }
+            }),
         }
     }
 
@@ -149,7 +151,7 @@ impl RepositoryPage<'_> {
         let images = contents.tagged.images.len() as u64;
         let attachments = contents.tagged.attachments.len() as u64;
         let mut tabs = vec![Tab { count: Some(images), ..Tab::new(IMAGES, &own) }];
-        tabs.push(Tab::new(UNTAGGED, format!("{own}?untagged")));
+        tabs.push(Tab::new(UNTAGGED, addresses::of_untagged(self.name)));
         if attachments > 0 || current == ATTACHMENTS {
             tabs.push(Tab { count: Some(attachments), ..Tab::new(ATTACHMENTS, format!("{own}?attachments=")) });
         }

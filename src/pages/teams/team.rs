@@ -74,9 +74,13 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let content = html! {
         (heading(team))
         div.figures-first { (figures(&overview)) }
-        small.minor {
-            "What repositories share counts in each of them, for the storage and for quotas. "
-            "The storage includes deleted images that can be restored; quotas have a separate allowance for them."
+        small {
+            "See what takes the space in "
+            @for (number, path) in team.paths.outermost().iter().enumerate() {
+                @if number > 0 { ", " }
+                a href=(addresses::of_storage(path)) { (path) "/" }
+            }
+            "."
         }
         (ui::tabs("About this team", &tabs, current.label()))
         (body)

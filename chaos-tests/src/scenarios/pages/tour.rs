@@ -126,6 +126,7 @@ fn images() -> Vec<TourStop> {
             .with_tabs(&["values", "layers", "history", "manifest"]),
         repository("missing", "shop/none").with_status(404),
         TourStop::new("unknown-address", Administrator, "/ui/none").with_status(404),
+        TourStop::new("storage", Administrator, "/ui/storage?path=payments"),
         TourStop::new("vulnerabilities", Administrator, "/ui/vulnerabilities")
             .with_tabs(&["by-vulnerability", "what-runs"]),
         TourStop::new("search", Administrator, "/ui/search"),
