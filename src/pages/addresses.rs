@@ -22,6 +22,12 @@ pub(super) const ROWS: usize = 50;
 /// How many rows the last page may come after. Finding them takes memory.
 pub(super) const SKIPPED_MAX: usize = 100_000;
 
+/// The longest address of a page to return to after a login, in bytes. It has to fit into a cookie.
+pub(super) const NEXT_MAX: usize = 1500;
+
+/// The page of the account that is logged in.
+pub(super) const ACCOUNT: &str = "/ui/account";
+
 /// A text as the value of a parameter.
 pub(super) fn in_query(text: &str) -> String {
     utf8_percent_encode(text, IN_QUERY).to_string()
@@ -59,7 +65,15 @@ pub(super) fn of_storage(path: impl Display) -> String {
 
 /// The login page that leads to another page afterwards.
 pub(super) fn of_login(next: &str) -> String {
-    format!("/login?next={}", in_query(next))
+    format!("/login?next={}", in_query(returnable(next)))
+}
+
+/// An address to which a login can return: without its query, if that is too long.
+pub(super) fn returnable(address: &str) -> &str {
+    match address.split_once('?') {
+        Some((path, _)) if address.len() > NEXT_MAX => path,
+        _ => address,
+    }
 }
 
 /// The page of a team.

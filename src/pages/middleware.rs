@@ -15,7 +15,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::addresses::{self, PublicUrl, see};
-use super::layout::{HTML, Page};
+use super::layout::{HTML, Page, start_page};
 use super::ui::{Heading, capitalized};
 use crate::http::error::HttpError;
 use crate::http::guard::Guard;
@@ -79,16 +79,17 @@ pub(crate) async fn finish(
         StatusCode::SERVICE_UNAVAILABLE => "Not available",
         _ => "Error",
     };
+    let client = client(&request).ok();
     let content = html! { div.dialog.stack {
         (Heading::new(title))
         @if answer.status() == StatusCode::UNAUTHORIZED {
             p { a href="/login" { "Log in" } " to see this page." }
         } @else {
             p { (capitalized(&message)) "." }
-            p { a href="/" { "Go to the start page" } }
+            @if let Some(address) = page_of_form(&request) { p { a href=(address) { "Load the page again" } } }
+            p { a href=(start_page(client.as_deref())) { "Go to the start page" } }
         }
     } };
-    let client = client(&request).ok();
     let page = Page { client: client.as_deref(), ..Page::bare(title) }.text(&content);
     let mut answer = answer.set_body(BoxBody::new(page));
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(HTML));
@@ -96,18 +97,33 @@ pub(crate) async fn finish(
     Ok(ServiceResponse::new(request, answer).map_into_right_body())
 }
 
-/// Where to send a browser instead of an error: to the login page, or from the name of an image to its page.
+/// Where to send a browser instead of an error: to the login page, to a start page that it may see, or from the name of an
+/// image to its page.
 fn better_page(request: &HttpRequest, status: StatusCode) -> Option<String> {
-    let is_browser =
-        || request.method() == Method::GET && header(request, ACCEPT).is_some_and(|types| types.contains("text/html"));
+    if !header(request, ACCEPT).is_some_and(|types| types.contains("text/html")) {
+        return None;
+    }
+    let is_get = request.method() == Method::GET;
     let path = request.path();
     match status {
-        StatusCode::UNAUTHORIZED if is_page(path) && is_browser() && !request.headers().contains_key(AUTHORIZATION) => {
-            Some(addresses::of_login(request.uri().path_and_query()?.as_str()))
+        StatusCode::UNAUTHORIZED if is_page(path) && !request.headers().contains_key(AUTHORIZATION) => {
+            let next = if is_get { request.uri().path_and_query()?.as_str() } else { page_of_form(request)? };
+            Some(addresses::of_login(next))
         }
-        StatusCode::NOT_FOUND if is_browser() && Route::parse(path).is_err() => image_page(path),
+        StatusCode::FORBIDDEN if is_get && path == "/" => {
+            Some(start_page(client(request).ok().as_deref())).filter(|start| start != "/")
+        }
+        StatusCode::NOT_FOUND if is_get && Route::parse(path).is_err() => image_page(path),
         _ => None,
     }
+}
+
+/// The page that shows the form which a request has sent. Below `/ui`, each form is sent to the address of such a page.
+fn page_of_form(request: &HttpRequest) -> Option<&str> {
+    if request.method() != Method::POST || !request.path().starts_with("/ui/") {
+        return None;
+    }
+    Some(request.uri().path_and_query()?.as_str())
 }
 
 /// The page about the image that a path such as `/team/app:v1` names, whether it exists or not.

@@ -18,10 +18,13 @@ mod layout;
 mod login;
 mod middleware;
 mod paging;
+mod personal_token;
 mod repositories;
 mod repository;
+mod revocation;
 mod search;
 mod storage;
+mod submission;
 mod teams;
 mod ui;
 mod verdict;
@@ -41,9 +44,9 @@ pub(crate) fn configure(routes: &mut web::ServiceConfig) {
     let others = web::scope("/ui")
         .wrap(Compress::default())
         .route("/account", web::get().to(account::show))
-        .route("/account/revoke", web::post().to(account::revoke))
-        .route("/account/token", web::post().to(account::make_token))
-        .route("/ca.crt", web::get().to(account::authority))
+        .service(web::resource("/account/revoke").get(revocation::confirm).post(revocation::revoke))
+        .service(web::resource("/account/token").get(personal_token::offer).post(personal_token::make))
+        .route("/ca.crt", web::get().to(personal_token::authority))
         .configure(actions::configure)
         .configure(administration::configure)
         .configure(teams::configure)

@@ -50,8 +50,13 @@ pub(super) async fn make(
         && shown != current
     {
         let lead = "A token has already been created since this form was shown. Tokens are not stored, so it cannot be shown again.";
-        let mut response =
-            dialog(&request, "Already sent", StatusCode::CONFLICT, &ui::note(Tone::Info, lead), "Create another token")?;
+        let mut response = dialog(
+            &request,
+            "Already sent",
+            StatusCode::CONFLICT,
+            &ui::note(Tone::Info, lead),
+            "Create another token",
+        )?;
         already_sent().note_in(&mut response);
         return Ok(response);
     }

@@ -217,7 +217,7 @@ fn parameters_of_page(source: &Path, path: &str) -> Result<BTreeSet<String>> {
         "repositories" => vec!["pages/repository", "pages/image", "pages/mod.rs"],
         "attachments" => vec!["pages/image/attachments.rs"],
         "static" => vec!["pages/assets/mod.rs"],
-        "ca.crt" => vec!["pages/account.rs"],
+        "ca.crt" => vec!["pages/personal_token.rs"],
         "audit" => vec!["pages/audit.rs", "api/audit"],
         _ => match own.iter().find(|part| source.join(part).exists()) {
             Some(part) => vec![part.as_str()],

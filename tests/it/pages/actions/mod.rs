@@ -299,7 +299,7 @@ async fn sentences(root: &Client) -> Result<()> {
         for sentence in [
             "deleted the tags pay/app:v1 and pay/app:v2.",
             "rolled the tag pay/app:v1 back to revision ",
-            "promoted pay/dev:v1 to pay/prod:v1.",
+            "promoted pay/dev:v1 to pay/prod:v1, replacing sha256:",
             "deleted the repository pay/old, which deleted",
             "restored the repository pay/old, which",
             "created the documents robot/pay.ci and access/pay, and gave robot/pay.ci a new token: ",
