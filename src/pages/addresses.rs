@@ -8,7 +8,6 @@ use flotilla_raft::RepositoryName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::http::error::HttpError;
-use crate::http::request::query;
 use crate::process::blocking::blocking;
 use crate::registry::view::View;
 use crate::values::registry_host::host_of;
@@ -18,9 +17,6 @@ const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b':').remove(b'.').remove(b
 
 /// How many rows a page of a list has.
 pub(super) const ROWS: usize = 50;
-
-/// How many rows the last page may come after. Finding them takes memory.
-pub(super) const SKIPPED_MAX: usize = 100_000;
 
 /// The longest address of a page to return to after a login, in bytes. It has to fit into a cookie.
 pub(super) const NEXT_MAX: usize = 1500;
@@ -99,18 +95,6 @@ pub(super) fn crumbs_through(repository: &RepositoryName) -> Vec<(String, String
     let last = repository.as_str().rsplit('/').next().unwrap_or_default();
     crumbs.push((last.to_owned(), of_repository(repository)));
     crumbs
-}
-
-/// The number of rows on earlier pages.
-pub(super) fn skipped(request: &HttpRequest) -> usize {
-    query(request, "skip").and_then(|number| number.parse().ok()).unwrap_or(0).min(SKIPPED_MAX)
-}
-
-/// The addresses of the previous and the next page of a list. `address` ends with `skip=`.
-pub(super) fn neighbours(address: &str, skipped: usize, has_next: bool) -> (Option<String>, Option<String>) {
-    let previous = (skipped > 0).then(|| format!("{address}{}", skipped.saturating_sub(ROWS)));
-    let next = (has_next && skipped + ROWS <= SKIPPED_MAX).then(|| format!("{address}{}", skipped + ROWS));
-    (previous, next)
 }
 
 /// A redirect after which browsers send GET, and so never repeat a form.

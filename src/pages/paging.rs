@@ -89,7 +89,7 @@ impl Paging {
         }
     }
 
-    /// Finds the page among rows that never change, such as the layers of an image.
+    /// Finds the page among rows that have a fixed order but no key, such as the layers of an image.
     pub(super) fn find_in_fixed<T>(&self, all: &[T]) -> ListPage {
         self.find(all, |_| ())
     }

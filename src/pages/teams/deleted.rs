@@ -5,16 +5,19 @@ use bytesize::ByteSize;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
-use super::parts::{Paging, time_left};
+use super::parts::time_left;
 use crate::http::error::{HttpError, blocking_http};
 use crate::http::request::client;
 use crate::node::Node;
 use crate::pages::actions::{Offers, PageAction};
-use crate::pages::addresses::ROWS;
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon};
 use crate::registry::view::View;
 
 const TITLE: &str = "Deleted repositories";
+
+/// The most repositories on all pages of the list.
+const LISTED_MAX: usize = 100_000;
 
 pub(super) async fn tab(
     node: &Node,
@@ -22,6 +25,7 @@ pub(super) async fn tab(
     overview: &TeamOverview,
     offers: &Offers,
     paging: &Paging,
+    address: &str,
 ) -> Result<Markup, HttpError> {
     let client = client(request)?;
     let now_ms = overview.now_ms;
@@ -30,10 +34,8 @@ pub(super) async fn tab(
         let view = View::of(request)?;
         let rules = rules.clone();
         let paths = overview.team.paths.clone();
-        // One more shows whether there is another page.
-        let limit = paging.skipped + ROWS + 1;
         move || {
-            view.deleted_repositories(None, limit, |name, deletion| {
+            view.deleted_repositories(None, LISTED_MAX, |name, deletion| {
                 paths.contains(name) && deletion.kept_until_ms(name, &rules) > now_ms
             })
         }
@@ -51,7 +53,8 @@ pub(super) async fn tab(
         th { "Gone for good" }
         (ui::buttons_heading())
     };
-    let rows = html! { @for (name, deletion, bytes) in paging.rows(&deleted) {
+    let page = paging.find(&deleted, |(name, ..)| name.to_string());
+    let rows = html! { @for (name, deletion, bytes) in page.rows(&deleted) {
         tr {
             td.name { (name.as_str()) }
             td.number { (ByteSize(*bytes).to_string()) }
@@ -62,7 +65,7 @@ pub(super) async fn tab(
     } };
     let content = html! {
         (ui::flowing_table("List of deleted repositories", &head, &rows))
-        (paging.pager(deleted.len(), "Sorted by name."))
+        (page.pager(address, "repositories"))
     };
     Ok(ui::card(TITLE, &html! {}, &content))
 }

@@ -5,7 +5,6 @@ use flotilla_raft::rules::Rules;
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use super::parts::Paging;
 use super::storage::TeamStorage;
 use crate::documents::access::Permission;
 use crate::documents::teams::Team;
@@ -14,6 +13,7 @@ use crate::http::request::{client, query};
 use crate::node::Node;
 use crate::pages::addresses::{self, in_query};
 use crate::pages::layout::{Page, Section};
+use crate::pages::paging::{ListPage, Paging};
 use crate::pages::search::terms::SearchTerms;
 use crate::pages::ui::{self, Heading, Icon};
 use crate::registry::view::View;
@@ -29,10 +29,9 @@ delegations:
 /// A page of the teams that match a filter.
 struct TeamList {
     rows: Vec<(Team, TeamStorage)>,
-    matching: usize,
+    page: ListPage,
     /// Whether the client sees any team, whatever the filter is.
     has_teams: bool,
-    paging: Paging,
 }
 
 /// `GET /ui/teams`
@@ -40,12 +39,12 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let freshness = node.catch_up().await?;
     let client = client(&request)?;
     let search = query(&request, "search").unwrap_or_default().trim().to_owned();
-    let address = format!("/ui/teams?search={}&skip=", in_query(&search));
-    let paging = Paging { address, skipped: addresses::skipped(&request) };
+    let address = format!("/ui/teams?search={}", in_query(&search));
+    let paging = Paging::of(&request);
     let view = View::of(&request)?;
     let rules = node.consensus.rules();
     let wanted = SearchTerms::of(&search);
-    let list = blocking_http(move || read(&view, &rules, &wanted, paging)).await?;
+    let list = blocking_http(move || read(&view, &rules, &wanted, &paging)).await?;
 
     let lead = html! {
         @if client.may(Permission::Audit, None) {
@@ -59,7 +58,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         (heading)
         @if list.has_teams {
             (filter(&search))
-            (table(&list))
+            (table(&list, &address))
         } @else {
             (no_teams(client.may(Permission::Admin, None)))
         }
@@ -68,14 +67,15 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
 }
 
 /// Does blocking I/O.
-fn read(view: &View, rules: &Rules, wanted: &SearchTerms, paging: Paging) -> Result<TeamList, StorageError> {
+fn read(view: &View, rules: &Rules, wanted: &SearchTerms, paging: &Paging) -> Result<TeamList, StorageError> {
     let teams = view.teams()?;
     let matching = Vec::from_iter(teams.iter().filter(|team| is_match(team, wanted)));
+    let page = paging.find(&matching, |team| team.name.clone());
     let mut rows = Vec::new();
-    for team in paging.rows(matching.iter().copied()) {
+    for team in page.rows(&matching).iter().copied() {
         rows.push((team.clone(), TeamStorage::of(view, rules, team)?));
     }
-    Ok(TeamList { rows, matching: matching.len(), has_teams: !teams.is_empty(), paging })
+    Ok(TeamList { rows, page, has_teams: !teams.is_empty() })
 }
 
 fn is_match(team: &Team, wanted: &SearchTerms) -> bool {
@@ -90,8 +90,8 @@ fn filter(search: &str) -> Markup {
     } }
 }
 
-fn table(list: &TeamList) -> Markup {
-    if list.matching == 0 {
+fn table(list: &TeamList, address: &str) -> Markup {
+    if list.page.total() == 0 {
         return ui::empty(Icon::Search, "No team matches", &html! { p { a href="/ui/teams" { "Show all teams" } } });
     }
     let head = html! {
@@ -110,11 +110,9 @@ fn table(list: &TeamList) -> Markup {
             td.wrap.quota { small { (storage.fullest_quota()) } }
         }
     } };
-    let Paging { address, skipped } = &list.paging;
-    let (previous, next) = addresses::neighbours(address, *skipped, skipped + list.rows.len() < list.matching);
     html! {
         (ui::flowing_table("List of teams", &head, &rows))
-        (ui::pager(ui::counted(list.matching as u64, "team", "teams"), previous, next))
+        (list.page.footer(address, "team", "teams"))
     }
 }
 

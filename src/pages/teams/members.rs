@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
-use super::parts::{Paging, client_name, right};
+use super::parts::{client_name, right};
 use crate::documents::members::TeamMember;
 use crate::documents::teams::Team;
 use crate::pages::actions::{Offers, PageAction};
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone};
 
-pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> Markup {
+pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging, address: &str) -> Markup {
     let team = &overview.team;
     let add = offers.button(&PageAction::AddMember { team: team.name.clone() });
     let content = match &overview.members {
@@ -21,7 +22,7 @@ pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> 
                 html! { p { "Members are the people, groups and robots that may pull, push or manage here." } };
             ui::empty(Icon::Team, "This team has no members yet", &advice)
         }
-        Some(members) => table(team, members, offers, paging),
+        Some(members) => table(team, members, offers, paging, address),
     };
     html! {
         @if let Some(from) = &overview.members_from { (from.note("The members")) }
@@ -35,7 +36,13 @@ pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> 
     }
 }
 
-fn table(team: &Team, members: &BTreeMap<String, Vec<TeamMember>>, offers: &Offers, paging: &Paging) -> Markup {
+fn table(
+    team: &Team,
+    members: &BTreeMap<String, Vec<TeamMember>>,
+    offers: &Offers,
+    paging: &Paging,
+    address: &str,
+) -> Markup {
     let head = html! {
         th { "Member" }
         th { "Access" }
@@ -43,7 +50,9 @@ fn table(team: &Team, members: &BTreeMap<String, Vec<TeamMember>>, offers: &Offe
     };
     let edit =
         |rule: &TeamMember| offers.button(&PageAction::ChangeMember { team: team.name.clone(), member: rule.clone() });
-    let rows = html! { @for (who, rules) in paging.rows(members) {
+    let all = Vec::from_iter(members);
+    let page = paging.find(&all, |(who, _)| String::clone(who));
+    let rows = html! { @for (who, rules) in page.rows(&all).iter().copied() {
         tr {
             td.name { (client_name(who)) }
             td.wrap { @for rule in rules {
@@ -57,7 +66,7 @@ fn table(team: &Team, members: &BTreeMap<String, Vec<TeamMember>>, offers: &Offe
     } };
     html! {
         (ui::flowing_table("List of members", &head, &rows))
-        (paging.pager(members.len(), ui::counted(members.len() as u64, "member", "members")))
+        (page.pager(address, "members"))
     }
 }
 

@@ -3,34 +3,11 @@
 use std::time::Duration;
 
 use flotilla_raft::actor::ANONYMOUS;
-use maud::{Markup, Render, html};
+use maud::{Markup, html};
 
 use crate::documents::members::TeamMember;
 use crate::documents::teams::Paths;
-use crate::pages::addresses::{self, ROWS};
 use crate::pages::ui::{self, Tone};
-
-/// Which rows of a list a page shows.
-pub(super) struct Paging {
-    /// The address of the list, up to `skip=`.
-    pub(super) address: String,
-    pub(super) skipped: usize,
-}
-
-impl Paging {
-    /// The rows of this page.
-    pub(super) fn rows<I: IntoIterator>(&self, all: I) -> Vec<I::Item> {
-        all.into_iter().skip(self.skipped).take(ROWS).collect()
-    }
-
-    /// The links to the other pages of a list with this many rows; nothing if one page has them all.
-    pub(super) fn pager(&self, total: usize, summary: impl Render) -> Markup {
-        match addresses::neighbours(&self.address, self.skipped, self.skipped + ROWS < total) {
-            (None, None) => html! {},
-            (previous, next) => ui::pager(summary, previous, next),
-        }
-    }
-}
 
 /// A client as an access rule names it.
 pub(super) fn client_name(who: &str) -> Markup {

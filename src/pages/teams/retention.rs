@@ -5,7 +5,6 @@ use flotilla_raft::{DocumentKind, DocumentName};
 use maud::{Markup, html};
 
 use super::overview::{TeamOverview, no_such_team};
-use super::parts::Paging;
 use super::storage::meter;
 use crate::api::documents::editing;
 use crate::api::space::QuotaUse;
@@ -14,6 +13,7 @@ use crate::http::error::{HttpError, blocking_http};
 use crate::node::Node;
 use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses::public_url;
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::view::View;
 
@@ -31,6 +31,7 @@ pub(super) async fn tab(
     overview: &TeamOverview,
     offers: &Offers,
     paging: &Paging,
+    address: &str,
 ) -> Result<Markup, HttpError> {
     let view = View::of(request)?;
     let name = overview.team.name.clone();
@@ -46,7 +47,7 @@ pub(super) async fn tab(
             let advice = html! { p { "A rule deletes old builds, and keeps what you still need." } };
             ui::empty(Icon::Clock, "This team has no retention rules of its own", &advice)
         }
-        Some(rules) => table(&rows(rules, &own.unwrap_or_default()), team, offers, paging),
+        Some(rules) => table(&rows(rules, &own.unwrap_or_default()), team, offers, paging, address),
     };
     let content = html! {
         (listed)
@@ -95,10 +96,12 @@ fn rows(mut in_force: Vec<(String, String)>, own: &[FormRule]) -> Vec<RuleRow> {
     rows
 }
 
-fn table(rules: &[RuleRow], team: &str, offers: &Offers, paging: &Paging) -> Markup {
+fn table(rules: &[RuleRow], team: &str, offers: &Offers, paging: &Paging, address: &str) -> Markup {
+    // The rules are in the order of their document.
+    let page = paging.find_in_fixed(rules);
     let head = html! { th { "Repositories" } th { "Rule" } (ui::buttons_heading()) };
     let rows = html! {
-        @for RuleRow { patterns, words, id } in paging.rows(rules) {
+        @for RuleRow { patterns, words, id } in page.rows(rules) {
             tr {
                 td.name { @for pattern in patterns { div { code { bdi { (ui::limited(pattern)) } } } } }
                 td.wrap { bdi { (words) } }
@@ -112,7 +115,7 @@ fn table(rules: &[RuleRow], team: &str, offers: &Offers, paging: &Paging) -> Mar
     };
     html! {
         (ui::flowing_table("List of retention rules", &head, &rows))
-        (paging.pager(rules.len(), ui::counted(rules.len() as u64, "rule", "rules")))
+        (page.pager(address, "rules"))
     }
 }
 

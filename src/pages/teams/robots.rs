@@ -4,8 +4,9 @@ use flotilla_raft::Actor;
 use maud::{Markup, html};
 
 use super::overview::{ManagedElsewhere, TeamOverview};
-use super::parts::{Paging, right, time_left};
+use super::parts::{right, time_left};
 use crate::pages::actions::{Offers, PageAction};
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::view::{TeamRobot, TeamToken};
 
@@ -24,7 +25,7 @@ pub(super) fn figure(overview: &TeamOverview) -> Markup {
     ui::stat("Robots", ui::number(robots.len() as u64), remark)
 }
 
-pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> Markup {
+pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging, address: &str) -> Markup {
     let robots = overview.robots.as_deref().unwrap_or_default();
     let add = offers.button(&PageAction::AddRobot { team: overview.team.name.clone() });
     if robots.is_empty() {
@@ -37,10 +38,11 @@ pub(super) fn tab(overview: &TeamOverview, offers: &Offers, paging: &Paging) -> 
         th { "Access as a member" }
         (ui::buttons_heading())
     };
-    let rows = html! { @for (robot, from) in paging.rows(robots) { (row(overview, offers, robot, from.as_ref())) } };
+    let page = paging.find(robots, |(robot, _)| robot.name.clone());
+    let rows = html! { @for (robot, from) in page.rows(robots) { (row(overview, offers, robot, from.as_ref())) } };
     let content = html! {
         (ui::flowing_table("List of robots", &head, &rows))
-        (paging.pager(robots.len(), ui::counted(robots.len() as u64, "robot", "robots")))
+        (page.pager(address, "robots"))
     };
     ui::card("Robots", &add, &content)
 }

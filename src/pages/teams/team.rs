@@ -5,7 +5,6 @@ use flotilla_raft::named_enum;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
-use super::parts::Paging;
 use super::{changes, deleted, members, retention, robots, unused};
 use crate::documents::teams::Team;
 use crate::http::error::HttpError;
@@ -14,6 +13,7 @@ use crate::node::Node;
 use crate::pages::actions::Offers;
 use crate::pages::addresses;
 use crate::pages::layout::{Page, Section};
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Heading, Tab};
 use crate::values::timestamp::last_days;
 
@@ -59,15 +59,16 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     offered.retain(|tab| *tab != TeamTab::Robots || overview.robots.is_some());
     let asked = query(&request, "tab").unwrap_or_default();
     let current = offered.iter().copied().find(|tab| asked == tab.name()).unwrap_or(TeamTab::Members);
-    let paging = Paging { address: format!("{}&skip=", current.address(team)), skipped: addresses::skipped(&request) };
+    let paging = Paging::of(&request);
+    let address = current.address(team);
     let offers = Offers::of(&node, &request).await?;
     let body = match current {
-        TeamTab::Members => members::tab(&overview, &offers, &paging),
-        TeamTab::Robots => robots::tab(&overview, &offers, &paging),
+        TeamTab::Members => members::tab(&overview, &offers, &paging, &address),
+        TeamTab::Robots => robots::tab(&overview, &offers, &paging, &address),
         TeamTab::Changes => changes::tab(&node, &overview).await?,
-        TeamTab::Retention => retention::tab(&node, &request, &overview, &offers, &paging).await?,
-        TeamTab::Unused => unused::tab(&node, &request, &overview, &offers, &paging).await?,
-        TeamTab::Deleted => deleted::tab(&node, &request, &overview, &offers, &paging).await?,
+        TeamTab::Retention => retention::tab(&node, &request, &overview, &offers, &paging, &address).await?,
+        TeamTab::Unused => unused::tab(&node, &request, &overview, &offers, &paging, &address).await?,
+        TeamTab::Deleted => deleted::tab(&node, &request, &overview, &offers, &paging, &address).await?,
     };
 
     let tabs = Vec::from_iter(offered.iter().map(|tab| Tab::new(tab.label(), tab.address(team))));

@@ -1,16 +1,18 @@
 //! The tab about the images of a team that nobody uses.
 
+use std::cmp::Reverse;
+
 use actix_web::HttpRequest;
 use bytesize::ByteSize;
 use flotilla_raft::RepositoryName;
 use maud::{Markup, html};
 
 use super::overview::TeamOverview;
-use super::parts::Paging;
 use crate::http::error::HttpError;
 use crate::node::Node;
 use crate::pages::actions::{Offers, PageAction};
 use crate::pages::addresses;
+use crate::pages::paging::Paging;
 use crate::pages::ui::{self, Icon, Tone};
 use crate::registry::maintenance::{UnusedImage, UnusedList};
 use crate::registry::view::View;
@@ -24,6 +26,7 @@ pub(super) async fn tab(
     overview: &TeamOverview,
     offers: &Offers,
     paging: &Paging,
+    address: &str,
 ) -> Result<Markup, HttpError> {
     let view = View::of(request)?;
     let paths = overview.team.paths.clone();
@@ -35,9 +38,9 @@ pub(super) async fn tab(
             ui::empty(Icon::Check, "No image is unused", &html! { p { (MEANING) } })
         }
         Some(list) => {
-            let rows =
-                html! { @for image in paging.rows(&list.images) { (row(&view, offers, image, overview.now_ms)) } };
-            table(list, &rows, paging)
+            let page = paging.find(&list.images, |image| Reverse(image.bytes));
+            let rows = html! { @for image in page.rows(&list.images) { (row(&view, offers, image, overview.now_ms)) } };
+            html! { (table(list, &rows)) (page.pager(address, "images")) }
         }
     };
     Ok(ui::card("Unused images", &html! {}, &content))
@@ -54,7 +57,7 @@ fn cannot_tell(reasons: &[String]) -> Markup {
     }
 }
 
-fn table(list: &UnusedList, rows: &Markup, paging: &Paging) -> Markup {
+fn table(list: &UnusedList, rows: &Markup) -> Markup {
     let head = html! {
         th { "Image" }
         th { "Tags" }
@@ -72,7 +75,6 @@ fn table(list: &UnusedList, rows: &Markup, paging: &Paging) -> Markup {
             @if listed < list.total { " Only the largest " (ui::number(listed)) " are listed." }
         }
         (ui::flowing_table("List of unused images", &head, rows))
-        (paging.pager(list.images.len(), "The largest come first."))
     }
 }
 
