@@ -75,8 +75,9 @@ pub(super) fn list(
 
 fn amount(tags: u64, untagged: u64) -> Markup {
     html! {
-        (ui::counted(tags, "tag", "tags"))
-        @if untagged > 0 { " and " (ui::counted(untagged, "image", "images")) " without a tag" }
+        @if tags > 0 || untagged == 0 { (ui::counted(tags, "tag", "tags")) }
+        @if tags > 0 && untagged > 0 { " and " }
+        @if untagged > 0 { (ui::counted(untagged, "image", "images")) " without a tag" }
     }
 }
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytesize::ByteSize;
-use flotilla_raft::{Condition, Tag, TagChange};
+use flotilla_raft::{Condition, RepositoryName, Tag, TagChange};
 use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
 use super::dialogs::ActionPlan;
-use super::restoring;
+use super::kinds::{ActionForm, ActionKind};
 use super::results::ActionResult;
 use super::step::{ActionStep, invalid, outdated};
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -117,8 +117,13 @@ pub(super) async fn run(step: &ActionStep<'_>) -> Result<ActionResult, HttpError
     if kept > 0 {
         result.warnings.push("their platforms stay without a tag, because it is not known which images run".to_owned());
     }
-    result.undo = Some(restoring::form(repository.name(), joined(&digests), untagged_at));
+    result.undo = Some(restoration_form(repository.name(), &joined(&digests), untagged_at));
     Ok(result)
+}
+
+/// The form that restores images, with the tags that they lost at a revision.
+pub(super) fn restoration_form(repository: &RepositoryName, images: &str, revision: u64) -> ActionForm {
+    ActionKind::RestoreImages.of(repository).with("images", images).with("revision", revision).with("review", 1)
 }
 
 /// The cells of a table with the digest and the tags of an image.

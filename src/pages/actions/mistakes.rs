@@ -6,8 +6,7 @@
 use flotilla_raft::DocumentName;
 
 use super::kinds::ActionKind;
-use super::step::invalid;
-use crate::http::error::HttpError;
+use crate::http::error::{Code, HttpError};
 use crate::pages::ui;
 
 /// The keys of documents, each with the text field that sets it.
@@ -53,5 +52,5 @@ impl Mistake {
 
 /// 400 for the text in a field.
 pub(super) fn invalid_field(name: &str, reason: impl std::fmt::Display) -> HttpError {
-    invalid(format!("{name}: {reason}"))
+    HttpError::bad_request(Code::Unsupported, format!("{name}: {reason}"))
 }

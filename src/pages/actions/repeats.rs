@@ -5,6 +5,7 @@ use actix_web::http::StatusCode;
 use maud::{Markup, html};
 
 use super::dialogs::{self, undo_form};
+use super::images::restoration_form;
 use super::kinds::{ActionForm, ActionKind, PageAction};
 use super::step::ActionStep;
 use crate::http::error::HttpError;
@@ -55,7 +56,7 @@ fn undo(step: &ActionStep<'_>, first: u64) -> Option<ActionForm> {
         ActionKind::DeleteTags if step.node.fetcher.check_push(repository.as_ref()?).is_ok() => {
             Some(ActionKind::RestoreTags.of(repository?).with("tags", step.field("tags")))
         }
-        ActionKind::DeleteImages => Some(super::restoring::form(&repository?, step.field("images"), first)),
+        ActionKind::DeleteImages => Some(restoration_form(&repository?, step.field("images"), first)),
         ActionKind::DeleteRepository => Some(ActionKind::RestoreRepository.of(repository?)),
         ActionKind::AddMember | ActionKind::ChangeMember | ActionKind::RemoveMember => {
             Some(ActionKind::RevertMembers.of(step.team_name()))

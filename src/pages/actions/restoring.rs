@@ -1,14 +1,12 @@
 //! Restores deleted images, which need not have had a tag.
 
-use std::fmt::Display;
-
-use flotilla_raft::{Changed, FormerManifest, Place, RepositoryName, Tag};
+use flotilla_raft::{Changed, FormerManifest, Place, Tag};
 use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
 use super::dialogs::ActionPlan;
 use super::images::{PARTS_MAX, image_cells, joined, named_images};
-use super::kinds::{ActionForm, ActionKind};
+use super::kinds::ActionKind;
 use super::results::ActionResult;
 use super::step::{ActionStep, outdated};
 use crate::access::audit::{AuditOperation, AuditVerb};
@@ -28,11 +26,6 @@ const SEARCHED_MAX: usize = 10_000;
 struct ReturningImage {
     digest: Digest,
     tags: Vec<Tag>,
-}
-
-/// The form that restores images, with the tags that they lost at a revision.
-pub(super) fn form(repository: &RepositoryName, images: impl Display, revision: u64) -> ActionForm {
-    ActionKind::RestoreImages.of(repository).with("images", images).with("revision", revision).with("review", 1)
 }
 
 /// A page of the deleted images, each with a box to select it.

@@ -183,7 +183,7 @@ fn without_logins_every_form_also_needs_a_known_host() -> Result<()> {
         // Behind a load balancer, each step may reach another node.
         let any = FormBrowser::without_session(cluster.client().starting_at(1));
         let result = any.confirm(&forms["/ui/actions/promote"]).await?;
-        ensure!(any.undo(&result).await?.contains("You deleted the tag v1 of pay/prod."));
+        ensure!(any.undo(&result).await?.contains("You deleted the repository pay/prod."));
         Ok(())
     })
 }
