@@ -347,6 +347,8 @@ pub struct HistoryCopy {
     pub tags: Vec<Tag>,
     /// The manifests that get the ages and last pulls of their originals.
     pub manifests: Vec<Digest>,
+    /// The manifests that only get their last pulls.
+    pub pulled: Vec<Digest>,
 }
 
 /// The condition that no tag or manifest of a repository has changed after a revision. It also fails if that cannot be
@@ -696,7 +698,7 @@ impl Command {
             }
             Self::ReleaseBlobs(blobs) => blobs.len() * PULLED_BYTES,
             Self::AddCacheNotes(notes) => notes.count() * PULLED_BYTES,
-            Self::CopyHistory(copy) => (copy.tags.len() + copy.manifests.len()) * PULLED_BYTES,
+            Self::CopyHistory(copy) => (copy.tags.len() + copy.manifests.len() + copy.pulled.len()) * PULLED_BYTES,
         }
     }
 

@@ -625,6 +625,7 @@ pub(crate) fn quota_and_copy_commands() -> Vec<Command> {
         to: "library/valkey".parse().expect("a name"),
         tags: vec!["latest".parse().expect("a tag")],
         manifests: vec![digest("m")],
+        pulled: vec![digest("other")],
     };
     vec![Command::CountQuotas, Command::CopyHistory(Box::new(copy))]
 }

@@ -160,7 +160,7 @@ impl From<Space> for SpaceUse {
 
 impl QuotaUse {
     /// How quotas treat deleted images.
-    pub(crate) const ALLOWANCE: &str = "Deleted images, and untagged ones that a rule deletes, have an allowance as large as \
+    pub(crate) const ALLOWANCE: &str = "Deleted images, and those that have lost their tags under a rule, have an allowance as large as \
                                         the quota. While it is full, deleting makes no room.";
 
     pub(crate) fn new(quota: &Quota, content: QuotaContent) -> Self {

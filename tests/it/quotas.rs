@@ -151,7 +151,7 @@ fn a_copied_path_keeps_what_retention_goes_by() -> Result<()> {
         for _ in 0..2 {
             let said = succeeds(cluster, &["promote", "--all", "old/**", "new/**"]).await?;
             ensure!(said.contains("Copied old/app to new/app: 6 tags, 7 manifests"), "{said}");
-            ensure!(said.contains("They are newer there, and stay: v1") && !said.contains("run this again"), "{said}");
+            ensure!(said.contains("so they are left out: v1") && !said.contains("run this again"), "{said}");
         }
         let pushes = async |repository: &str| succeeds(cluster, &["tag", "list", repository, "--long"]).await;
         ensure!(pushes("old/app").await? == pushes("new/app").await?, "{}", pushes("new/app").await?);
@@ -165,6 +165,44 @@ fn a_copied_path_keeps_what_retention_goes_by() -> Result<()> {
         for repository in ["old/app", "new/app"] {
             ensure!(tags_of(&client, repository).await? == ["build-10", "build-11", "build-12"]);
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_copy_fits_where_its_original_does_and_leaves_the_changes_of_the_target_alone() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        let quotas = "quotas: [{path: old, limit: 2.5MiB}, {path: new, limit: 2.5MiB}]";
+        client.apply(&format!("kind: retention\nrules: [{{repositories: '**', keep_newest: 9}}]\n{quotas}")).await?;
+        for _ in 0..3 {
+            client.push("old/app", "latest", &image_of(1), Way::Put).await?;
+        }
+        let [leaked, dropped, own, theirs] = [(); 4].map(|()| Image::random(&mut rand::rng(), &[100]));
+        let signature = format!("{}.sig", dropped.digest.replace(':', "-"));
+        client.push("new/app", &signature, &own, Way::Put).await?;
+        for (tag, image) in [("leaked", &leaked), ("dropped", &dropped), (&signature, &theirs)] {
+            client.push("old/app", tag, image, Way::Put).await?;
+        }
+        let said = succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
+        ensure!(said.contains("keeps its own attachments"), "{said}");
+        ensure!(client.manifest("new/app", &signature).await?.body == own.manifest);
+        let report = space(&client, "new").await?;
+        has_mebibytes(&report["total"]["untagged_bytes"], 2)?;
+        has_mebibytes(&report["quotas"][0]["used_bytes"], 1)?;
+
+        for reference in [leaked.digest.as_str(), "dropped"] {
+            client.delete(&format!("/v2/new/app/manifests/{reference}")).await?.expect(&[202])?;
+        }
+        let said = succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
+        ensure!(said.contains(&leaked.digest) && said.contains("so they are left out: dropped"), "{said}");
+        ensure!(tags_of(&client, "new/app").await? == ["latest", signature.as_str()]);
+        client.manifest("new/app", &leaked.digest).await?.expect(&[404])?;
+
+        // A copy that was deleted as a whole can be made again.
+        client.delete("/api/v1/repositories/new/app").await?.expect(&[200])?;
+        succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
+        ensure!(tags_of(&client, "new/app").await? == tags_of(&client, "old/app").await?);
         Ok(())
     })
 }

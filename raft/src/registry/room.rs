@@ -215,6 +215,8 @@ impl Registry {
         let image = self.indexes_with(&repository, &digest, 1)?.pop().unwrap_or(digest);
         let since_ms = self.untagged_since_ms(&repository, &image, &record)?;
         let due_ms = rules.untagged_due_ms(&repository, since_ms, self.last_tag(&repository, &image)?.as_ref());
+        let pulled_ms = self.pulled_ms(&repository, &image)?.unwrap_or(0);
+        let due_ms = due_ms.map(|due_ms| due_ms.max(pulled_ms.saturating_add(rules.pull_keeps_ms(&repository))));
         Ok(due_ms.map(|due_ms| (with_blobs(&record), due_ms.saturating_add(rules.history_in_ms(&repository)))))
     }
 }

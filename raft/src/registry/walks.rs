@@ -29,6 +29,11 @@ impl Registry {
         paging::rows(|last| self.repositories_with_deleted(last, WALK_PAGE))
     }
 
+    /// Whether a repository was copied whole from another one.
+    pub fn is_whole_copy(&self, repository: &RepositoryName) -> Result<bool, StorageError> {
+        Ok(self.stored(&keys::original(repository.as_str()))?.is_some())
+    }
+
     /// All repositories that were copied whole, each with its original.
     pub fn copies(&self) -> Result<Vec<(RepositoryName, RepositoryName)>, StorageError> {
         let prefix = keys::original("");

@@ -3,10 +3,11 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{State, keys, quota_counts};
+use super::{State, keys, quota_counts, read_only};
 use crate::level;
 use crate::names::{RepositoryName, Tag};
 use crate::records::ManifestRecord;
+use crate::rules::PUSH_MS;
 
 /// A manifest that this many indexes list is not condemned, so that nothing has to read all of them.
 const INDEXES_MAX: usize = 64;
@@ -64,8 +65,8 @@ pub(super) fn forget(
     Ok(())
 }
 
-/// A manifest that never had a tag may be part of a push that is not complete. It is only condemned with its indexes,
-/// and stays so when they are deleted.
+/// A manifest without a last tag is condemned with its indexes, and stays so when they are deleted. Otherwise it may be
+/// part of a push that is not complete, unless it comes from a backup or another site, which do not know last tags.
 fn is_condemned(
     state: &State<'_>,
     repository: &RepositoryName,
@@ -80,12 +81,19 @@ fn is_condemned(
     let is_covered = state.rules().untagged_due_ms(repository, 0, last_tag.as_ref()).is_some();
     let is_candidate = match last_tag {
         Some(_) => is_covered,
-        None => is_in_index || (is_marked && is_covered),
+        None => is_in_index || (is_covered && (is_marked || is_not_being_pushed(state, repository, digest)?)),
     };
     if !is_candidate || state.is_tagged(repository, digest)? || state.exists(&keys::fetched(repository, digest))? {
         return Ok(false);
     }
     Ok(!is_in_index || are_indexes_condemned(state, repository, digest)?)
+}
+
+fn is_not_being_pushed(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
+    let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, digest))? else { return Ok(false) };
+    Ok(record.time_ms.saturating_add(PUSH_MS) <= state.time_ms()
+        || state.is_pending(repository)?
+        || read_only::is_copy(state, repository)?)
 }
 
 fn are_indexes_condemned(state: &State<'_>, repository: &RepositoryName, child: &Digest) -> Result<bool, StorageError> {

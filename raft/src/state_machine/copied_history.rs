@@ -39,6 +39,11 @@ pub(super) fn copy(state: &mut State<'_>, copy: &HistoryCopy) -> Applied {
     for digest in &copy.manifests {
         copy_past(state, from, to, digest)?;
     }
+    for digest in copy.manifests.iter().chain(&copy.pulled) {
+        if state.exists(&keys::manifest(to, digest))? {
+            copy_if_later(state, &keys::pulled(from, digest), keys::pulled(to, digest))?;
+        }
+    }
     Ok(Ok(Outcome::Done))
 }
 
@@ -57,7 +62,7 @@ fn copy_tag(state: &mut State<'_>, to: &RepositoryName, tag: &Tag, original: Tag
     }
 }
 
-/// Copies when a manifest was pushed, untagged and pulled. Where the target has a past of its own, the later use stays.
+/// Copies when a manifest was pushed and untagged, and how often it was pulled.
 fn copy_past(
     state: &mut State<'_>,
     from: &RepositoryName,
@@ -70,12 +75,11 @@ fn copy_past(
     if original.time_ms < record.time_ms {
         state.replace(key, &ManifestRecord { time_ms: original.time_ms, ..record })?;
     }
-    for key_of in [keys::untagged, keys::pulled] {
-        if let Some(time_ms) = state.get::<u64>(&key_of(from, digest))?
-            && state.get::<u64>(&key_of(to, digest))?.is_none_or(|own_ms| own_ms < time_ms)
-        {
-            state.put(key_of(to, digest), &time_ms)?;
-        }
+    if state.rules().untagged_after_ms(from).is_some() {
+        copy_if_later(state, &keys::untagged(from, digest), keys::untagged(to, digest))?;
+    } else if state.exists(&keys::last_tag(from, digest))? {
+        // Without a rule, the source has not recorded when the manifest lost its tag.
+        state.put(keys::untagged(to, digest), &state.time_ms())?;
     }
     for key_of in [keys::last_tag, keys::orphaned, keys::pull_counts] {
         copy_if_absent(state, &key_of(from, digest), key_of(to, digest))?;
@@ -90,6 +94,16 @@ fn copy_past(
         state.put_raw(keys::orphaned(to, digest), Vec::new());
     }
     condemned::review(state, to, [*digest])
+}
+
+/// Copies a row with a time, unless the copy has a later one.
+fn copy_if_later(state: &mut State<'_>, original: &[u8], copy: Vec<u8>) -> Result<(), StorageError> {
+    if let Some(time_ms) = state.get::<u64>(original)?
+        && state.get::<u64>(&copy)?.is_none_or(|own_ms| own_ms < time_ms)
+    {
+        state.put(copy, &time_ms)?;
+    }
+    Ok(())
 }
 
 /// Copies a row that is never a long one.

@@ -75,6 +75,9 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
     for tag in &put.tags {
         tags::put(state, &put.repository, tag, &put.digest)?;
     }
+    if is_new && put.tags.is_empty() {
+        condemned::review(state, &put.repository, [put.digest])?;
+    }
     sizes::pushed(state, &put.repository, state.time_ms())?;
     Ok(Ok(Outcome::Done))
 }

@@ -3,6 +3,7 @@
 //! The form carries the revision at which its plan was made. An action is refused if what it concerns has changed since,
 //! and a form that has made its change is not carried out again. It **never** proposes a command itself: it calls the function of the API.
 
+mod completion;
 mod condemned;
 mod dialogs;
 mod images;
@@ -122,7 +123,7 @@ async fn submit(
 /// Carries a form out, unless it has made its change before.
 async fn run_once(step: &ActionStep<'_>, submission: Submission) -> Result<HttpResponse, HttpError> {
     if let EarlierChange::Made { first, last } = submission.earlier_change(step.node, step.request, &[]).await? {
-        return repeats::page(step, first, last);
+        return sent_again(step, first, last).await;
     }
     let (outcome, revisions) = submission.run(run(step)).await;
     let error = match outcome {
@@ -133,11 +134,20 @@ async fn run_once(step: &ActionStep<'_>, submission: Submission) -> Result<HttpR
     };
     // After a double click, the other request may have got there first.
     match submission.earlier_change(step.node, step.request, &revisions).await? {
-        EarlierChange::Made { first, last } => repeats::page(step, first, last),
+        EarlierChange::Made { first, last } => sent_again(step, first, last).await,
         _ if !revisions.is_empty() => dialogs::refusal(step, error, RefusedAt::Halfway),
         EarlierChange::Unknown => dialogs::refusal(step, error, RefusedAt::OldForm),
         EarlierChange::None => dialogs::refusal(step, error, RefusedAt::Start),
     }
+}
+
+/// The page for a form that has made changes at the revisions from `first` to `last`.
+async fn sent_again(step: &ActionStep<'_>, first: u64, last: u64) -> Result<HttpResponse, HttpError> {
+    if completion::is_complete(step, last).await? {
+        return repeats::page(step, first, last);
+    }
+    let error = HttpError::conflict("you have sent this form before, and it has not finished");
+    dialogs::refusal(step, error, RefusedAt::Halfway)
 }
 
 async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {

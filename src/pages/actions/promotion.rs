@@ -112,7 +112,7 @@ fn source(step: &ActionStep<'_>) -> Result<String, HttpError> {
 }
 
 /// The repository and the tag in `REPOSITORY:TAG`.
-fn place(step: &ActionStep<'_>, target: &str) -> Result<(Repository, Tag), HttpError> {
+pub(super) fn place(step: &ActionStep<'_>, target: &str) -> Result<(Repository, Tag), HttpError> {
     let (repository, tag) = target.split_once(':').ok_or_else(|| invalid("the target has no tag"))?;
     let Some(found) = View::of(step.request)?.repository(repository.parse()?) else {
         return Err(HttpError::forbidden(format!("you may not push to {repository}")));

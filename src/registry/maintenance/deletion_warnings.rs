@@ -56,7 +56,7 @@ impl Maintenance {
         };
         let maintenance = self.clone();
         blocking_in_turn(turn, move || {
-            let freed = maintenance.freed_by(&search.repository, &deletion)?;
+            let freed = maintenance.freed_by(&search.repository, &deletion.tags, &deletion.digests)?;
             search.add_all(&deletion)?;
             let mut warnings = Vec::new();
             let name = &search.repository;

@@ -5,12 +5,11 @@ use std::fmt;
 
 use bytesize::ByteSize;
 use flotilla_raft::rules::{Quota, Rules};
-use flotilla_raft::{FreedContent, RepositoryName, WholeState as _};
+use flotilla_raft::{FreedContent, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
-use super::retention::MEASURED_MAX;
-use super::{Maintenance, PlannedDeletion};
+use super::Maintenance;
 use crate::registry::image::ImageGraph;
 use crate::values::timestamp::to_second;
 
@@ -29,7 +28,7 @@ const NAMED_QUOTAS_MAX: usize = 5;
 pub(crate) struct FreedSpace {
     /// The size of what its repositories no longer need, in bytes. Other repositories may still hold some of it.
     pub(crate) bytes: u64,
-    /// When that leaves the disks, in RFC 3339 format. Until shortly before, the deletion can be undone.
+    /// When that leaves the disks at the earliest, in RFC 3339 format. A pull keeps an untagged image for longer.
     pub(crate) freed_at: String,
     /// The quotas that cover its repositories.
     pub(crate) quotas: Vec<FreedQuota>,
@@ -65,11 +64,12 @@ impl Freeing {
 }
 
 impl Maintenance {
-    /// What a deletion by hand frees. Does blocking I/O.
+    /// What deleting tags and images by hand frees, or without either, the whole repository. Does blocking I/O.
     pub(super) fn freed_by(
         &self,
         repository: &RepositoryName,
-        PlannedDeletion { tags, digests }: &PlannedDeletion,
+        tags: &[Tag],
+        digests: &[Digest],
     ) -> Result<FreedSpace, StorageError> {
         let registry = self.consensus.registry();
         let rules = self.consensus.rules();
@@ -94,7 +94,7 @@ impl Maintenance {
             }
         }
         let waits_for_rule = !lost_tags.is_empty();
-        lost_tags.extend(digests.iter().take(MEASURED_MAX).map(|digest| (*digest, usize::MAX)));
+        lost_tags.extend(digests.iter().map(|digest| (*digest, usize::MAX)));
         self.add_unneeded(&rules, repository, lost_tags, &mut freeing)?;
         if !waits_for_rule {
             freeing.kept_ms = rules.history_in_ms(repository);
@@ -121,7 +121,7 @@ impl Maintenance {
         for part in &parts {
             let lost = lost_tags.get(part).copied().unwrap_or(0);
             let keeps_tag = lost < usize::MAX && registry.tags_of(repository, part, None, lost + 1)?.len() > lost;
-            let indexes = registry.indexes_with(repository, part, INDEXES_MAX)?;
+            let indexes = images.containers(*part, INDEXES_MAX)?;
             if keeps_tag || indexes.iter().any(|index| !parts.contains(index)) {
                 for needed in images.digests(*part)? {
                     unneeded.remove(&needed);
@@ -158,7 +158,7 @@ impl fmt::Display for FreedSpace {
         if self.bytes == 0 {
             return write!(out, "This frees no space, because the images stay.");
         }
-        write!(out, "This frees up to {} on the disks, at {}.", ByteSize(self.bytes), self.freed_at)?;
+        write!(out, "This frees up to {} on the disks, but not before {}.", ByteSize(self.bytes), self.freed_at)?;
         let mut gaining =
             Vec::from_iter(self.quotas.iter().filter(|quota| quota.at_once_bytes + quota.later_bytes > 0));
         if gaining.is_empty() && !self.quotas.is_empty() {

@@ -27,7 +27,8 @@ pub(super) fn list(
         let record = ImageGraph::new(registry, repository).with_deleted().record(digest)?;
         let Some(added_ms) = history.added_ms else { continue };
         if let Some(record) = record {
-            let is_restored = record.time_ms < added_ms;
+            // The images of a copy have the times of their originals.
+            let is_restored = record.time_ms < added_ms && !registry.is_whole_copy(repository)?;
             if is_restored {
                 continue;
             }

@@ -40,7 +40,7 @@ fn the_tags_of_several_images_move_at_one_revision_or_not_at_all() -> Result<()>
         refuses(cluster, "promote staging/api:v1 prod/api staging/web:v2 prod/web", "staging/web has no image v2")
             .await?;
         refuses(cluster, "promote staging/api:v1 other.example/api", "only be promoted within").await?;
-        ensure!(tags_of(&client, "prod/api").await?.is_empty());
+        client.get("/v2/prod/api/tags/list").await?.expect(&[404])?;
 
         key.sign(&client, "staging/web", &web.digest).await?;
         says(

@@ -76,13 +76,23 @@ fn a_condemned_image_makes_room_until_it_gets_a_tag_or_loses_its_rule() {
 }
 
 #[test]
+fn an_old_image_without_a_last_tag_is_condemned_when_its_quota_is_counted() {
+    let mut memory = after("level 11; link t/a 123456789 x; put t/a m - 123456789");
+    memory.waited_ms += crate::rules::PUSH_MS;
+    play(&mut memory, "put t/a n - -");
+    play(&mut memory, &with_rule("t/**", "t/**", 12));
+    finish_counting(&mut memory);
+    assert_eq!(counted(&memory, "t/**"), sizes(1, 10));
+}
+
+#[test]
 fn a_copy_gets_the_past_of_its_original_but_keeps_later_pushes() {
     let mut memory = after("level 11; put old m b10 -; put old n b9,latest -; put old u gone -; delete-tag old gone");
     play(&mut memory, "pull old m 77; put new m - -; put new n - -; put new u - -; put new own latest -");
     let tags = ["b9", "b10", "latest", "absent"].map(|tag| tag.parse().unwrap()).to_vec();
     let manifests = ["m", "n", "u"].map(digest).to_vec();
     let [from, to] = ["old", "new"].map(|name| name.parse::<crate::RepositoryName>().unwrap());
-    let copy = HistoryCopy { from: from.clone(), to: to.clone(), tags, manifests };
+    let copy = HistoryCopy { from: from.clone(), to: to.clone(), tags, manifests, pulled: Vec::new() };
     memory.one(Command::CopyHistory(Box::new(copy))).result.unwrap();
 
     let tag = |repository, tag: &str| memory.row::<TagRecord>(&keys::tag(repository, &tag.parse().unwrap())).unwrap();

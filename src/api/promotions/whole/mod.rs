@@ -5,11 +5,10 @@
 
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use actix_web::{HttpMessage as _, HttpRequest};
 use flotilla_raft::{Command, HistoryCopy, Tag, level};
-use flotilla_storage::Digest;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +39,7 @@ const NAMED_MAX: usize = 5;
 pub(crate) struct PromotedRepository {
     pub(crate) source: String,
     pub(crate) target: String,
-    /// The number of the source's tags, without those of blocked images.
+    /// The number of the source's tags, without those that are left out.
     pub(crate) tags: u64,
     /// The number of its manifests: images with and without a tag, platforms and attachments.
     pub(crate) manifests: u64,
@@ -60,6 +59,7 @@ pub(super) async fn promote_all(
     OperationNotes::of(request).set(names().map(|[target, source]| operation(&source, &target)));
     request.extensions_mut().insert(HandlerNotes { also: names().flatten().collect(), ..HandlerNotes::default() });
 
+    let planned_at = node.consensus.applied_index();
     let plans = RepositoryPlan::of_all(node, routes).await?;
     warnings.extend(plans.iter().flat_map(|plan| plan.warnings.iter().cloned()));
     let planned = plans.iter().map(|plan| (plan.route.target.name().clone(), plan.sizes.clone()));
@@ -77,35 +77,59 @@ pub(super) async fn promote_all(
         }
         let manifests = plans.iter().map(|plan| plan.manifests.len() as u64).sum();
         let progress = ProgressBar::start("copied", Amount::Count(manifests, "manifest"));
+        // One image at a time takes room in the quota, until its past shows that it is condemned.
+        for plan in &plans {
+            let positions = HashMap::<_, _>::from_iter(plan.manifests.iter().map(|one| one.digest).zip(0..));
+            for image in &plan.condemned {
+                let in_order =
+                    BTreeSet::<usize>::from_iter(image.iter().filter_map(|part| positions.get(part).copied()));
+                let manifests = Vec::from_iter(in_order.into_iter().map(|position| &plan.manifests[position]));
+                copy_content(node, plan, &manifests, |_| {}).await?;
+                copy_history(node, plan, &[], &manifests).await?;
+            }
+        }
         for plan in plans {
-            copy_content(node, &plan, &progress).await?;
-            copy_history(node, &plan).await?;
-            warnings.extend(blocking_http(move || plan.changes_since()).await?);
+            let manifests = Vec::from_iter(&plan.manifests);
+            copy_content(node, &plan, &manifests, |count| progress.add(count)).await?;
+            copy_history(node, &plan, &plan.tags, &manifests).await?;
+            warnings.extend(blocking_http(move || plan.changes_since(planned_at)).await?);
         }
     }
     Ok(Promoted { revision: node.consensus.applied_index(), images: Vec::new(), repositories, warnings, dry_run })
 }
 
-async fn copy_content(node: &Node, plan: &RepositoryPlan, progress: &ProgressBar) -> Result<(), HttpError> {
+/// Adds some manifests with their blobs, and reports how many after each batch.
+async fn copy_content(
+    node: &Node,
+    plan: &RepositoryPlan,
+    manifests: &[&PlannedManifest],
+    report: impl Fn(u64),
+) -> Result<(), HttpError> {
     let source = &plan.route.source;
     let target = &plan.route.target;
     let mut added = BTreeSet::new();
-    for batch in batches(&plan.manifests) {
-        let blobs = Vec::from_iter(batch.iter().flat_map(|one| &one.blobs).filter(|blob| added.insert(**blob)));
+    for batch in batches(manifests) {
+        let mut missing = Vec::new();
+        for manifest in batch {
+            if target.manifest(&manifest.digest)?.is_none() {
+                missing.push(*manifest);
+            }
+        }
+        let blobs = Vec::from_iter(missing.iter().flat_map(|one| &one.blobs).filter(|blob| added.insert(**blob)));
         let adding = stream::iter(blobs).map(|blob| copy::add_blob(node, source, target, *blob));
         adding.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
-        futures::future::try_join_all(batch.iter().map(|manifest| add_manifest(node, plan, manifest))).await?;
-        progress.add(batch.len() as u64);
+        futures::future::try_join_all(missing.iter().map(|manifest| add_manifest(node, plan, manifest))).await?;
+        report(batch.len() as u64);
     }
     Ok(())
 }
 
 /// Splits manifests into runs that can be added at the same time. The attachments of one image keep their order.
-fn batches(manifests: &[PlannedManifest]) -> Vec<&[PlannedManifest]> {
+fn batches<'a>(manifests: &'a [&'a PlannedManifest]) -> Vec<&'a [&'a PlannedManifest]> {
     let mut batches = Vec::new();
     let mut start = 0;
     for (position, manifest) in manifests.iter().enumerate() {
-        let must_wait = |earlier: &PlannedManifest| {
+        let must_wait = |earlier: &&PlannedManifest| {
             earlier.depth != manifest.depth || (manifest.subject.is_some() && earlier.subject == manifest.subject)
         };
         let batch = &manifests[start..position];
@@ -121,9 +145,6 @@ fn batches(manifests: &[PlannedManifest]) -> Vec<&[PlannedManifest]> {
 async fn add_manifest(node: &Node, plan: &RepositoryPlan, manifest: &PlannedManifest) -> Result<(), HttpError> {
     let source = &plan.route.source;
     let target = &plan.route.target;
-    if target.manifest(&manifest.digest)?.is_some() {
-        return Ok(());
-    }
     let Some(grant) = source.content(Item::KeptManifest(manifest.digest), Purpose::Copy)?.and_then(Handout::granted)
     else {
         return Err(HttpError::conflict(format!(
@@ -134,17 +155,29 @@ async fn add_manifest(node: &Node, plan: &RepositoryPlan, manifest: &PlannedMani
     ManifestCopy { grant, target }.add(node).await
 }
 
-async fn copy_history(node: &Node, plan: &RepositoryPlan) -> Result<(), HttpError> {
-    let command = |tags: Vec<Tag>, manifests: Vec<Digest>| {
-        let from = plan.route.source.name().clone();
-        let to = plan.route.target.name().clone();
-        Command::CopyHistory(Box::new(HistoryCopy { from, to, tags, manifests }))
+async fn copy_history(
+    node: &Node,
+    plan: &RepositoryPlan,
+    tags: &[Tag],
+    manifests: &[&PlannedManifest],
+) -> Result<(), HttpError> {
+    let nothing = HistoryCopy {
+        from: plan.route.source.name().clone(),
+        to: plan.route.target.name().clone(),
+        tags: Vec::new(),
+        manifests: Vec::new(),
+        pulled: Vec::new(),
     };
-    for tags in plan.tags.chunks(ONE_ENTRY) {
-        propose(node, command(tags.to_vec(), Vec::new())).await?;
+    for tags in tags.chunks(ONE_ENTRY) {
+        propose(node, Command::CopyHistory(Box::new(HistoryCopy { tags: tags.to_vec(), ..nothing.clone() }))).await?;
     }
-    for manifests in plan.manifests.chunks(ONE_ENTRY) {
-        propose(node, command(Vec::new(), manifests.iter().map(|manifest| manifest.digest).collect())).await?;
+    for manifests in manifests.chunks(ONE_ENTRY) {
+        let mut copy = nothing.clone();
+        for manifest in manifests {
+            let list = if manifest.keeps_own_age { &mut copy.pulled } else { &mut copy.manifests };
+            list.push(manifest.digest);
+        }
+        propose(node, Command::CopyHistory(Box::new(copy))).await?;
     }
     Ok(node.consensus.read_barrier().await.map(drop)?)
 }
@@ -159,14 +192,14 @@ impl RepositoryPlan {
         }
     }
 
-    /// The warning if the source has got tags that the target lacks after the copy. Does blocking I/O.
-    fn changes_since(&self) -> Result<Option<String>, HttpError> {
+    /// The warning if tags were pushed to the source after a revision, and the target lacks them. Does blocking I/O.
+    fn changes_since(&self, revision: u64) -> Result<Option<String>, HttpError> {
         let source = &self.route.source;
         let mut missing = Vec::new();
         for (tag, record) in plan::tags_of(source)? {
-            let copy = self.route.target.tag(&tag)?;
-            let is_behind = copy.is_none_or(|copy| copy.digest != record.digest && record.is_newer_than(&copy));
-            if is_behind && !source.images().has_blocked(record.digest)? {
+            if record.revision > revision
+                && self.route.target.tag(&tag)?.is_none_or(|copy| copy.digest != record.digest)
+            {
                 missing.push(tag.to_string());
             }
         }

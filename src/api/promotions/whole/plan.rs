@@ -39,7 +39,9 @@ pub(super) struct RepositoryPlan {
     pub(super) manifests: Vec<PlannedManifest>,
     /// In the order of their pushes.
     pub(super) tags: Vec<Tag>,
-    /// The sizes of all blobs and manifests, in bytes.
+    /// The untagged images that a rule deletes in the target, each with the manifests below it.
+    pub(super) condemned: Vec<BTreeSet<Digest>>,
+    /// The sizes of the blobs and manifests of all other images, in bytes.
     pub(super) sizes: BTreeMap<Digest, u64>,
     pub(super) warnings: Vec<String>,
 }
@@ -52,6 +54,9 @@ pub(super) struct PlannedManifest {
     pub(super) blobs: Vec<Digest>,
     /// How many levels of manifests lie below it.
     pub(super) depth: usize,
+    /// Whether the target has it already, and no tag in the source keeps it. It then keeps the age that it has in the
+    /// target, where somebody may just have pushed it.
+    pub(super) keeps_own_age: bool,
     /// The time and the revision of its push.
     pushed: (u64, u64),
 }
@@ -119,8 +124,10 @@ fn open(view: &View, names: Vec<(RepositoryName, RepositoryName)>) -> Result<Vec
     let mut routes = Vec::new();
     for (from, to) in &names {
         let source = view.repository(from.clone()).ok_or_else(|| denied(client, Permission::Pull, from))?;
-        let target = view.repository(to.clone()).filter(|_| client.may(Permission::Manage, Some(to)));
-        let target = target.ok_or_else(|| denied(client, Permission::Manage, to))?;
+        let target = match view.repository(to.clone()) {
+            Some(target) if client.may(Permission::Manage, Some(to)) => target,
+            _ => return Err(denied(client, Permission::Manage, to)),
+        };
         if !source.exists()? {
             let message = format!("there is no repository {from}; for all below a path, write '{from}{BELOW}'");
             return Err(HttpError::not_found(Code::NameUnknown, message));
@@ -172,9 +179,16 @@ impl RepositoryPlan {
         }
         // Tags first: a tag that is pushed meanwhile would name a manifest that the plan lacks.
         let tags = tags_of(&source)?;
-        let mut plan =
-            Self { route, manifests: Vec::new(), tags: Vec::new(), sizes: BTreeMap::new(), warnings: Vec::new() };
-        let mut blocked = 0;
+        let mut plan = Self {
+            route,
+            manifests: Vec::new(),
+            tags: Vec::new(),
+            condemned: Vec::new(),
+            sizes: BTreeMap::new(),
+            warnings: Vec::new(),
+        };
+        let mut blocked = Vec::new();
+        let mut deleted = Vec::new();
         let mut entries = HashMap::new();
         let read = |last: Option<&(Digest, Option<ManifestRecord>)>| {
             source.manifests_at(u64::MAX, last.map(|(digest, _)| digest), PAGE)
@@ -182,27 +196,68 @@ impl RepositoryPlan {
         for row in paging::rows(read) {
             let (digest, Some(record)) = row? else { continue };
             if source.images().has_blocked(digest)? {
-                blocked += 1;
-                continue;
-            }
-            if plan.manifests.len() == manifests_max {
+                blocked.push(digest.to_string());
+            } else if plan.has_deleted(digest, &record)? {
+                deleted.push(digest.to_string());
+            } else if plan.manifests.len() < manifests_max {
+                entries.insert(digest, source.images().entries(&record)?);
+                plan.add_manifest(rules, digest, record)?;
+            } else {
                 return Err(refused(format_args!(
                     "with {source}, these are more than {MANIFESTS_MAX} manifests: copy fewer repositories at a time"
                 )));
             }
-            entries.insert(digest, source.images().entries(&record)?);
-            plan.add_manifest(rules, digest, record)?;
         }
         for manifest in &mut plan.manifests {
             manifest.depth = depth_of(&manifest.digest, &entries);
         }
         plan.manifests.sort_by_key(|manifest| (manifest.depth, manifest.pushed));
-        if blocked > 0 {
-            plan.warnings
-                .push(format!("{blocked} of the manifests of {source} are blocked, and are left out with their tags"));
-        }
+        plan.warn("these images are blocked, and are left out with their tags", &blocked);
+        plan.warn("the target has deleted these images, so they are left out with their tags", &deleted);
         plan.add_tags(rules, tags.into_iter().filter(|(_, record)| entries.contains_key(&record.digest)).collect())?;
+        plan.set_condemned_apart(rules)?;
         Ok(plan)
+    }
+
+    /// Adds a warning about some tags or images, if there are any.
+    fn warn(&mut self, fate: &str, names: &[String]) {
+        if !names.is_empty() {
+            self.warnings.push(format!("{}: {fate}: {}", self.route.source, first_of(names, NAMED_MAX)));
+        }
+    }
+
+    /// Whether the target has deleted a manifest, or one below it, after the source got it.
+    fn has_deleted(&self, digest: Digest, record: &ManifestRecord) -> Result<bool, StorageError> {
+        for part in self.route.source.images().digests(digest)? {
+            if self.route.target.former_manifest(&part)?.is_some_and(|former| former.deleted_at > record.revision) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Finds the images that will share the allowance of deleted ones, and takes what only they need out of the sizes.
+    fn set_condemned_apart(&mut self, rules: &Rules) -> Result<(), StorageError> {
+        let RepositoryRoute { source, target } = &self.route;
+        let images = source.images();
+        let mut staying = BTreeSet::new();
+        for PlannedManifest { digest, subject, .. } in &self.manifests {
+            let is_tagged = !source.tags_of(digest, None, 1)?.is_empty();
+            if !is_tagged && images.is_listed(digest)? {
+                continue;
+            }
+            let last_tag = source.last_tag(digest)?;
+            let is_covered = last_tag.is_some() && rules.untagged_due_ms(target.name(), 0, last_tag.as_ref()).is_some();
+            if is_covered && !is_tagged && subject.is_none() {
+                self.condemned.push(BTreeSet::from_iter(images.digests(*digest)?));
+            } else {
+                staying.extend(images.digests(*digest)?);
+            }
+        }
+        let blobs = self.manifests.iter().filter(|one| staying.contains(&one.digest)).flat_map(|one| &one.blobs);
+        let blobs = BTreeSet::from_iter(blobs);
+        self.sizes.retain(|digest, _| staying.contains(digest) || blobs.contains(digest));
+        Ok(())
     }
 
     fn add_manifest(&mut self, rules: &Rules, digest: Digest, record: ManifestRecord) -> Result<(), HttpError> {
@@ -231,36 +286,57 @@ impl RepositoryPlan {
         }
         self.sizes.insert(digest, record.size);
         let pushed = (record.time_ms, record.revision);
-        self.manifests.push(PlannedManifest { digest, subject: record.subject, blobs, depth: 0, pushed });
+        let keeps_own_age = target.manifest(&digest)?.is_some() && source.tags_of(&digest, None, 1)?.is_empty();
+        self.manifests.push(PlannedManifest {
+            digest,
+            subject: record.subject,
+            blobs,
+            depth: 0,
+            keeps_own_age,
+            pushed,
+        });
         Ok(())
     }
 
-    /// Adds the tags, and warns of those that name another image in the target. The later push of the two stays.
+    /// Adds the tags, unless the target has changed them later than the source, or has signatures of its own under them.
     fn add_tags(&mut self, rules: &Rules, mut tags: Vec<(Tag, TagRecord)>) -> Result<(), HttpError> {
-        let target = &self.route.target;
+        let RepositoryRoute { source, target } = &self.route;
         tags.sort_by_key(|(_, record)| (record.time_ms, record.pushed_revision()));
+        let deleted_at = target.deletion()?.map_or(0, |deletion| deletion.ended);
         let mut moved = Vec::new();
         let mut kept = Vec::new();
+        let mut attached = Vec::new();
         for (tag, record) in tags {
-            match target.tag(&tag)?.filter(|present| present.digest != record.digest) {
-                Some(present) if !record.is_newer_than(&present) => kept.push(tag.to_string()),
-                Some(_) => {
-                    if let Some(rule) = rules.forbids_move(target.name(), &tag) {
-                        let rule = rule.to_owned();
-                        return Err(Refusal::TagImmutable { repository: target.name().clone(), tag, rule }.into());
-                    }
-                    moved.push(tag.to_string());
+            let Some(present) = target.tag(&tag)? else {
+                let last_change = target.tag_history(&tag, None, 1)?.pop();
+                if last_change.is_some_and(|(revision, _)| revision > record.revision.max(deleted_at)) {
+                    kept.push(tag.to_string());
+                } else {
+                    self.tags.push(tag);
                 }
-                None => {}
+                continue;
+            };
+            if present.digest == record.digest {
+                self.tags.push(tag);
+            } else if tag.companion_of().is_some() && source.images().with_deleted().record(&present.digest)?.is_none()
+            {
+                attached.push(tag.to_string());
+            } else if !record.is_newer_than(&present) {
+                kept.push(tag.to_string());
+            } else if let Some(rule) = rules.forbids_move(target.name(), &tag) {
+                let rule = rule.to_owned();
+                return Err(Refusal::TagImmutable { repository: target.name().clone(), tag, rule }.into());
+            } else {
+                moved.push(tag.to_string());
+                self.tags.push(tag);
             }
-            self.tags.push(tag);
         }
-        for (tags, fate) in [(moved, "are older there, and move"), (kept, "are newer there, and stay")] {
-            if !tags.is_empty() {
-                let tags = first_of(&tags, NAMED_MAX);
-                self.warnings.push(format!("these tags name other images in {target}. They {fate}: {tags}"));
-            }
-        }
+        self.warn("these tags replace older images in the target", &moved);
+        self.warn("the target has pushed or deleted these tags later, so they are left out", &kept);
+        self.warn(
+            "the target keeps its own attachments under these tags; promote their images singly to merge both",
+            &attached,
+        );
         Ok(())
     }
 }
