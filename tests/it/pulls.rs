@@ -153,11 +153,11 @@ fn an_owner_sees_the_storage_of_the_path_and_no_names_from_outside() -> Result<(
         }
 
         let list = json_at(&ann, "/api/v1/repositories").await?;
-        let bytes = 2 * list["repositories"][0]["bytes"].as_u64().context("a size")?;
+        let bytes = list["repositories"][0]["bytes"].as_u64().context("a size")?;
         ensure!(list["paths"] == json!([{"path": "team", "repositories": 2, "bytes": bytes}]), "{list}");
-        let quota = json!({"repositories": "team/**", "used_bytes": bytes, "limit_bytes": 1 << 30});
+        let quota = json!({"repositories": "team/**", "used_bytes": bytes, "limit_bytes": 1 << 30, "deleted_bytes": 0});
         ensure!(list["quotas"] == json!([quota]) && list["shared_bytes"] == 0, "{list}");
-        ensure!(list["hides_sharing"] == true && list["bytes"] == bytes, "{list}");
+        ensure!(list["hides_sharing"] == true && list["bytes"] == 2 * bytes, "{list}");
 
         // A client that pushes checks whether the manifest exists.
         let bearer = token(&ann, &["repository:team/app:pull,push"]).await?;
