@@ -86,10 +86,10 @@ fn tags(plan: &RetentionPlan) -> String {
     }
     let more = if plan.total > plan.tags.len() as u64 { "\n… and more" } else { "" };
     let tags = counted(plan.total, "tag");
-    let frees = plan.frees.as_ref().map(|frees| format!("\n{frees}")).unwrap_or_default();
+    let frees = plan.frees.as_ref().map(|frees| format!(" {frees}")).unwrap_or_default();
     let start =
         plan.deletes_from.as_ref().map_or_else(String::new, |from| format!(" Deletion begins at {}.", time(from)));
-    format!("{}{more}\n{tags} would be deleted.{start}{frees}", table.trim_fmt())
+    format!("{}{more}\n{tags} would be deleted.{frees}{start}", table.trim_fmt())
 }
 
 fn no_tags(plan: &RetentionPlan) -> String {

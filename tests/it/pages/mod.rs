@@ -199,7 +199,7 @@ fn pages_only_show_what_a_user_may_pull() -> Result<()> {
         page(root, "/ui/rules?document=user/reader", 403).await?;
         page(root, "/ui/rules?document=policy/none", 404).await?;
         let rules = page(root, "/ui/rules?who=reader&may=pull&repository=Team", 200).await?;
-        ensure!(rules.contains("notice bad") && rules.contains("What may a client do?"), "{rules}");
+        ensure!(rules.contains(r#"class="mistake""#) && rules.contains("What may a client do?"), "{rules}");
         let rules = page(root, "/ui/rules?image=%3Cscript%3E&namespace=default", 200).await?;
         ensure!(rules.contains("&lt;script&gt;") && !rules.contains("<script>"), "{rules}");
         until_ok(SOON, "the refusal is recorded", async || {

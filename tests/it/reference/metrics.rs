@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Health", &["node", "problems", "panics", "peer", "tls"]),
     ("Requests", &["http", "upload", "watchers", "hook", "follow", "access"]),
     ("Raft", &["raft"]),
-    ("Disks and copies", &["blob", "blobs", "cross", "disk", "index", "passing", "repositories", "staging"]),
+    ("Disks and copies", &["blob", "blobs", "cross", "disk", "index", "passing", "quotas", "repositories", "staging"]),
     ("Scrub", &["scrub"]),
     ("Upstreams", &["upstream"]),
     ("Admission and Kubernetes", &["admission", "blocks", "running"]),
