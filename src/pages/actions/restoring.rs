@@ -65,11 +65,14 @@ pub(super) async fn inputs(step: &ActionStep<'_>) -> Result<Markup, HttpError> {
     })
 }
 
+/// The digest and the record of a deleted image.
+type DeletedImage = (Digest, FormerManifest);
+
 /// Up to [`ROWS`] deleted images after a digest, and the digest after which the next page begins. Does blocking I/O.
 fn deleted_images(
     repository: &Repository,
     mut after: Option<Digest>,
-) -> Result<(Vec<(Digest, FormerManifest)>, Option<Digest>), StorageError> {
+) -> Result<(Vec<DeletedImage>, Option<Digest>), StorageError> {
     let manifests = repository.manifests_at(u64::MAX, after.as_ref(), SEARCHED_MAX)?;
     let is_cut = manifests.len() == SEARCHED_MAX;
     let mut found = Vec::new();
