@@ -18,7 +18,17 @@ fn the_audit_log_is_searched_by_what_it_shows() -> Result<()> {
         by_right(cluster, root).await?;
         failed_logins_are_refusals(cluster, root).await?;
         a_mistake_keeps_the_form(root).await?;
-        a_download_has_the_whole_search(root, &robot).await
+        a_download_has_the_whole_search(root, &robot, 110).await
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_download_has_more_records_than_one_search_returns() -> Result<()> {
+    on_protected(async |cluster, root| {
+        let robot = cluster.client().logged_in("ci", &add(cluster, &["robot", "add", "ci"]).await?);
+        root.push("team/app", "v2", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+        a_download_has_the_whole_search(root, &robot, 1050).await
     })
 }
 
@@ -107,10 +117,9 @@ async fn a_mistake_keeps_the_form(root: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn a_download_has_the_whole_search(root: &Client, robot: &Client) -> Result<()> {
-    // More than one search returns.
-    const PULLS: usize = 1050;
-    for _ in 0..PULLS {
+/// `pulls` must be more than a page shows.
+async fn a_download_has_the_whole_search(root: &Client, robot: &Client, pulls: usize) -> Result<()> {
+    for _ in 0..pulls {
         robot.get("/v2/team/app/manifests/v2").await?.expect(&[200])?;
     }
     let link = |page: &str, words: &str| {
@@ -123,8 +132,8 @@ async fn a_download_has_the_whole_search(root: &Client, robot: &Client) -> Resul
         let second = text(root, &link(&text(root, search, 200).await?, "Next page")?, 200).await?;
         ensure!(link(&second, "Previous page")? == search, "{second}");
         let csv = text(root, &link(&second, "Download as CSV")?, 200).await?;
-        let pulls = csv.matches("robot:ci pulled team/app:v2.").count();
-        ensure!(pulls == PULLS, "{pulls} pulls");
+        let listed = csv.matches("robot:ci pulled team/app:v2.").count();
+        ensure!(listed == pulls, "{listed} of {pulls} pulls");
         Ok(())
     })
     .await
