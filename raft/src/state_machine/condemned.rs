@@ -3,8 +3,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{State, keys, quota_counts, read_only};
-use crate::level;
+use super::{State, keys, read_only};
 use crate::names::{RepositoryName, Tag};
 use crate::records::ManifestRecord;
 use crate::rules::PUSH_MS;
@@ -12,23 +11,8 @@ use crate::rules::PUSH_MS;
 /// A manifest that this many indexes list is not condemned, so that nothing has to read all of them.
 const INDEXES_MAX: usize = 64;
 
-/// Marks or unmarks manifests whose tags or indexes have changed, and the manifests below them. Repositories without a
-/// quota are left alone, because a new quota reviews all its manifests.
+/// Marks or unmarks some manifests and those below them, until the entry is full. Returns `false` if some are left.
 pub(super) fn review(
-    state: &mut State<'_>,
-    repository: &RepositoryName,
-    digests: impl IntoIterator<Item = Digest>,
-) -> Result<(), StorageError> {
-    let rules = state.current_rules();
-    let Some(quota) = rules.quotas(repository).next() else { return Ok(()) };
-    if state.level()? >= level::DISTINCT_QUOTAS && !review_while_room(state, repository, Vec::from_iter(digests))? {
-        quota_counts::review_again(state, quota)?;
-    }
-    Ok(())
-}
-
-/// Reviews manifests until the entry is full. Returns `false` if some are left.
-pub(super) fn review_while_room(
     state: &mut State<'_>,
     repository: &RepositoryName,
     mut open: Vec<Digest>,

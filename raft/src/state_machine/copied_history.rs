@@ -2,7 +2,7 @@
 
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, condemned, history, keys, tags};
+use super::{Applied, State, history, keys, quota_counts, tags};
 use crate::answer::Outcome;
 use crate::command::HistoryCopy;
 use crate::names::{RepositoryName, Tag};
@@ -93,7 +93,7 @@ fn copy_past(
     {
         state.put_raw(keys::orphaned(to, digest), Vec::new());
     }
-    condemned::review(state, to, [*digest])
+    quota_counts::review(state, to, [*digest])
 }
 
 /// Copies a row with a time, unless the copy has a later one.

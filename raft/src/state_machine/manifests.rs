@@ -7,8 +7,8 @@ use flotilla_storage::{Digest, StorageError};
 use super::blobs::{bytes_missing, record_body};
 use super::quotas::Growth;
 use super::{
-    Applied, State, blobs, blocks, clock, condemned, history, keys, last_tags, listings, quotas, read_only, sizes,
-    tags, uses,
+    Applied, State, blobs, blocks, clock, condemned, history, keys, last_tags, listings, quota_counts, quotas,
+    read_only, sizes, tags, uses,
 };
 use crate::answer::{Collected, Outcome, Refusal};
 use crate::command::{Body, ManifestPut};
@@ -76,7 +76,7 @@ fn store(state: &mut State<'_>, put: &ManifestPut, is_fetched: bool, allowed: Mi
         tags::put(state, &put.repository, tag, &put.digest)?;
     }
     if is_new && put.tags.is_empty() {
-        condemned::review(state, &put.repository, [put.digest])?;
+        quota_counts::review(state, &put.repository, [put.digest])?;
     }
     sizes::pushed(state, &put.repository, state.time_ms())?;
     Ok(Ok(Outcome::Done))
@@ -184,7 +184,7 @@ pub(super) fn add(
     state.put(keys::manifest(repository, digest), record)?;
     // The deleted version is dropped last, so that its pulls are kept, and blobs that both name stay in use.
     uses::drop_former(state, repository, digest)?;
-    condemned::review(state, repository, record.children())?;
+    quota_counts::review(state, repository, record.children())?;
     if let Some(subject) = record.subject
         && let Some(referrer) = referrer
     {
@@ -330,7 +330,7 @@ pub(super) fn remove(
     state.delete(keys::untagged(repository, digest));
     last_tags::pass_on(state, repository, digest, &record)?;
     condemned::forget(state, repository, digest, &record)?;
-    condemned::review(state, repository, record.children())?;
+    quota_counts::review(state, repository, record.children())?;
     let optional_rows =
         [keys::pulled, keys::fetched, keys::postponed, keys::orphaned].map(|key| key(repository, digest));
     for row in optional_rows {

@@ -212,8 +212,23 @@ pub(super) fn follow_rules(state: &mut State<'_>, former: &Rules) -> Result<(), 
     advance(state).map(drop)
 }
 
+/// Decides anew whether manifests are condemned, after their tags or indexes have changed. Repositories without a quota
+/// are left alone, because a new quota reviews all its manifests.
+pub(super) fn review(
+    state: &mut State<'_>,
+    repository: &RepositoryName,
+    digests: impl IntoIterator<Item = Digest>,
+) -> Result<(), StorageError> {
+    let rules = state.current_rules();
+    let Some(quota) = rules.quotas(repository).next() else { return Ok(()) };
+    if state.level()? >= level::DISTINCT_QUOTAS && !condemned::review(state, repository, Vec::from_iter(digests))? {
+        review_again(state, quota)?;
+    }
+    Ok(())
+}
+
 /// Makes the next steps compare all manifests of a quota with the rules for untagged images.
-pub(super) fn review_again(state: &mut State<'_>, quota: &Quota) -> Result<(), StorageError> {
+fn review_again(state: &mut State<'_>, quota: &Quota) -> Result<(), StorageError> {
     let key = keys::quota_count(&quota.repositories);
     let Some(count) = state.get::<QuotaCount>(&key)? else { return Ok(()) };
     state.put(key, &QuotaCount { reviewed_until: Vec::new(), ..count })
@@ -293,7 +308,7 @@ fn review_some(state: &mut State<'_>, quota: &Quota, rows_left: &mut usize) -> R
     for key in found {
         let (repository, digest) = keys::parse_held(&key)?;
         position = key;
-        if !condemned::review_while_room(state, &repository, vec![digest])? {
+        if !condemned::review(state, &repository, vec![digest])? {
             // The manifests that are left may lie anywhere.
             position.clear();
             *rows_left = 0;

@@ -3,7 +3,7 @@
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
 
-use super::{Applied, State, clock, condemned, history, keys, last_tags};
+use super::{Applied, State, clock, history, keys, last_tags, quota_counts};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{Condition, ImportedTag, TagChange};
 use crate::level;
@@ -103,7 +103,7 @@ pub(super) fn replace(
     }
     let digest = record.map(|record| record.digest);
     let previous = former.map(|former| former.digest);
-    condemned::review(state, repository, previous.into_iter().chain(digest))?;
+    quota_counts::review(state, repository, previous.into_iter().chain(digest))?;
     history::tag_changed(state, repository, tag, digest, previous, lineage)
 }
 

@@ -318,8 +318,7 @@ impl RepositoryPlan {
             };
             if present.digest == record.digest {
                 self.tags.push(tag);
-            } else if tag.companion_of().is_some() && source.images().with_deleted().record(&present.digest)?.is_none()
-            {
+            } else if tag.companion_of().is_some() && source.manifest(&present.digest)?.is_none() {
                 attached.push(tag.to_string());
             } else if !record.is_newer_than(&present) {
                 kept.push(tag.to_string());
