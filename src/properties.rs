@@ -90,13 +90,24 @@ pub fn report(bytes: &[u8]) {
     let _ = scans::predicate(bytes);
 }
 
-/// The archive of a Helm chart, or a README that repeats these bytes, as it would to be small in an archive: little is kept.
+/// How much memory the files of a chart may take.
+const CHART_KEPT_MAX: usize = 3 << 20;
+
+/// The archive of a Helm chart, or its README: little is kept.
 pub fn chart(bytes: &[u8]) {
-    const KEPT_MAX: usize = 3 << 20;
-    assert!(HelmFiles::read(bytes).bytes() <= KEPT_MAX);
+    assert!(HelmFiles::read(bytes).bytes() <= CHART_KEPT_MAX);
+    readme(&String::from_utf8_lossy(bytes));
+}
+
+/// The longest README that repeats these bytes, as it would to be small in an archive: little is kept.
+pub fn repeated_readme(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    let readme = Readme::parse(&text.repeat(README_MAX / text.len().max(1)));
-    assert!(HelmFiles { readme: Some(readme), ..HelmFiles::default() }.bytes() <= KEPT_MAX);
+    readme(&text.repeat(README_MAX / text.len().max(1)));
+}
+
+fn readme(text: &str) {
+    let files = HelmFiles { readme: Some(Readme::parse(text)), ..HelmFiles::default() };
+    assert!(files.bytes() <= CHART_KEPT_MAX);
 }
 
 /// A pattern: one that is itself the name of a repository is accepted, and matches that name.
@@ -169,7 +180,9 @@ mod tests {
     #[test]
     fn the_seeds_of_the_fuzzer_for_charts_pass() {
         for seed in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/seeds/charts")).unwrap() {
-            super::chart(&std::fs::read(seed.unwrap().path()).unwrap());
+            let bytes = std::fs::read(seed.unwrap().path()).unwrap();
+            super::chart(&bytes);
+            super::repeated_readme(&bytes);
         }
     }
 
