@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use super::addresses::{in_query, of_image, of_tags};
 use super::paging::Paging;
-use super::ui::{self, Icon, Tone, capitalized, counted, limited, unverified};
+use super::ui::{self, Icon, Tone, capitalized, counted, unverified};
 use crate::http::request::query;
 use crate::trust::inspection::index::{BaseImage, ExposedImage, Judgement, Question, ReportMatch, Searcher};
 
@@ -85,7 +85,7 @@ fn parameters(image: &ExposedImage) -> String {
 /// The name of an image, its tags and where it runs. The link leads to its page, with `parameters` added to the address.
 pub(super) fn title(image: &ExposedImage, parameters: &str) -> Markup {
     let reference = image.tags.first().cloned().or(image.digest.map(|digest| digest.to_string()));
-    let name = html! { bdi { (limited(&image.image)) } };
+    let name = html! { (ui::abridged(&image.image)) };
     let others = Vec::from_iter(image.tags.iter().filter(|tag| !image.image.ends_with(&format!(":{tag}"))));
     let more = others.len().saturating_sub(NAMED_MAX) as u64 + image.other_tags;
     let content = html! {
@@ -104,7 +104,7 @@ pub(super) fn title(image: &ExposedImage, parameters: &str) -> Markup {
                 " and " a href=(of_tags(repository, digest)) { (counted(more, "other tag", "other tags")) }
             }
         } }
-        @for user in &image.used_by { small { bdi { (capitalized(limited(user))) } } }
+        @for user in &image.used_by { small { (ui::abridged(&capitalized(user))) } }
     };
     ui::named(Icon::Image, &content)
 }
@@ -116,13 +116,13 @@ fn evidence(image: &ExposedImage, now_ms: u64) -> Markup {
         @for found in image.matches.iter().take(NAMED_MAX) { (report_match(found, now_ms)) }
         @if more > 0 { small { "The page of the image has more." } }
         @if let Some(commit) = &image.commit {
-            div { code { bdi { (limited(&commit.text)) } } }
+            div { code { (ui::abridged(&commit.text)) } }
             small { "Its " (commit.source) ", " @if commit.is_verified { "verified" } @else { "unverified" } }
         }
         @if let Some(found) = &image.base { (base(found)) }
         @if let Some(gap) = &image.gap {
             @if !has_evidence { (ui::badge(Tone::Warning, None, "Unknown")) }
-            small { bdi { (capitalized(limited(gap))) } "." }
+            small { (ui::abridged(&capitalized(gap))) "." }
         } @else if !has_evidence {
             "It has this layer."
         }
@@ -134,7 +134,7 @@ fn report_match(found: &ReportMatch, now_ms: u64) -> Markup {
         div {
             @if let Some(severity) = found.severity { (ui::severity(severity, capitalized(&severity.to_string()))) " " }
             strong { bdi { (found.in_words()) } }
-            @if !found.fixed.is_empty() { ", fixed in " bdi { (limited(&found.fixed)) } }
+            @if !found.fixed.is_empty() { ", fixed in " (ui::abridged(&found.fixed)) }
             @if found.signers.is_empty() { " " (unverified()) }
         }
         small {
@@ -147,7 +147,7 @@ fn report_match(found: &ReportMatch, now_ms: u64) -> Markup {
 
 /// The name of a base, and whether its tag has moved on.
 pub(super) fn base(base: &BaseImage) -> Markup {
-    let name = html! { bdi { (limited(&base.short_name())) } };
+    let name = html! { (ui::abridged(&base.short_name())) };
     html! {
         div {
             @match base.repository.as_ref().zip(base.digest) {

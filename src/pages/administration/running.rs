@@ -158,7 +158,7 @@ fn address(image: &RunningImage, client: &Client) -> Option<String> {
 }
 
 fn image_name(name: &str, address: Option<String>) -> Markup {
-    let name = html! { bdi { (ui::limited(name)) } };
+    let name = ui::abridged(name);
     html! { @if let Some(address) = address { a href=(address) { (name) } } @else { (name) } }
 }
 

@@ -11,7 +11,7 @@ use crate::http::error::HttpError;
 use crate::http::request::query;
 use crate::node::Node;
 use crate::pages::addresses;
-use crate::pages::ui::{self, Icon, Tone, ago_at, capitalized, limited};
+use crate::pages::ui::{self, Icon, Tone, ago_at, capitalized};
 use crate::registry::oci::content;
 use crate::registry::view::{Handout, Item, Purpose, Repository, View};
 use crate::trust::inspection::{Attachment, AttachmentRole, READ_TIMEOUT};
@@ -53,7 +53,7 @@ fn row(repository: &str, one: &Attachment, now_ms: u64) -> Markup {
         td.wrap { @match &one.objection {
             Some(reason) => { "Does not count: " (ui::long_text(reason, |text| html! { bdi { (text) } })) }
             None => {
-                bdi { (capitalized(limited(&one.author()))) }
+                (ui::abridged(&capitalized(&one.author())))
                 @if one.signers.is_empty() && one.is_signed { " " (ui::unverified()) }
             }
         } }
@@ -77,7 +77,7 @@ fn title(one: &Attachment) -> Markup {
         @if one.scan_of.is_some() {
             (one.title)
         } @else {
-            a href=(addresses::of_image(&one.repository, one.manifest)) { bdi { (limited(&one.title)) } }
+            a href=(addresses::of_image(&one.repository, one.manifest)) { (ui::abridged(&one.title)) }
         }
         @if is_replaced { " " (ui::badge(Tone::Neutral, None, "Replaced")) }
         small {

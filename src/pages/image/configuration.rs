@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{ImagePage, LINES_MAX};
 use crate::pages::paging::Paging;
-use crate::pages::ui::{self, Icon, Tone, limited};
+use crate::pages::ui::{self, Icon, Tone};
 
 /// The usual settings, each with its name for people.
 const SETTINGS: [(&str, &str); 10] = [
@@ -108,7 +108,7 @@ pub(super) fn manifest_tab(document: &Value) -> Markup {
 /// The name of a field for people. A long one ends with an ellipsis, because a table may repeat it in every row.
 pub(super) fn field_name(field: &str) -> Markup {
     let name = SETTINGS.iter().find(|(key, _)| *key == field).map_or(field, |(_, name)| name);
-    html! { bdi { (limited(name)) @if limited(name) != name { "…" } } }
+    ui::abridged(name)
 }
 
 /// Every field of an object that is set. Those that contain several values have a line for each.

@@ -122,7 +122,7 @@ fn details(page: &ImagePage<'_>, facts: &[Fact], admission: Option<Markup>) -> M
         }
         @if let Some(kind) = &page.image.manifest.artifact_type {
             dt { "Type" }
-            dd { bdi { (limited(kind)) } }
+            dd { (ui::abridged(kind)) }
         }
         @if let Some(runs) = runs {
             dt { "Runs" }

@@ -7,7 +7,7 @@ use super::tabs::ImageTab;
 use super::{ImagePage, filter_form, filter_text};
 use crate::pages::addresses::{self, in_query};
 use crate::pages::paging::{ListPage, Paging};
-use crate::pages::ui::{self, Icon, Tone, capitalized, limited};
+use crate::pages::ui::{self, Icon, Tone, capitalized};
 use crate::trust::inspection::{Inspection, ListedFinding, ListedPackage, WantedRows};
 
 /// How many findings the overview has.
@@ -113,11 +113,11 @@ fn findings_table(inspection: &Inspection, shown: &[ListedFinding]) -> Markup {
         td.name {
             (ui::advisory(&one.id))
             (signed.badge(one.is_verified))
-            @if !one.aliases.is_empty() { small { bdi { (limited(&one.aliases)) } } }
+            @if !one.aliases.is_empty() { small { (ui::abridged(&one.aliases)) } }
         }
         td { (ui::severity(one.severity, capitalized(&one.severity.to_string()))) }
         td.wrap {
-            bdi { (limited(&one.package)) } " " bdi.muted { (limited(&one.version)) }
+            (ui::abridged(&one.package)) " " span.muted { (ui::abridged(&one.version)) }
             @if !one.platforms.is_empty() {
                 small { "Listed for " bdi { (one.platforms.join(", ")) } }
             }
@@ -125,7 +125,7 @@ fn findings_table(inspection: &Inspection, shown: &[ListedFinding]) -> Markup {
         @if one.fixed.is_empty() {
             td.nowrap.muted { "No known fix" }
         } @else {
-            td.wrap data-label="Fixed in" { bdi { (limited(&one.fixed)) } }
+            td.wrap data-label="Fixed in" { (ui::abridged(&one.fixed)) }
         }
     } } };
     ui::flowing_table("Findings", &head, &rows)
@@ -158,9 +158,9 @@ fn packages_table(inspection: &Inspection, shown: &[ListedPackage]) -> Markup {
     let signed = SignedRows::of(inspection.packages.iter().map(|one| one.is_verified));
     let head = html! { th { "Package" } th { "Version" } th.minor { "Type" } };
     let rows = html! { @for one in shown { tr {
-        td.wrap { bdi { (limited(&one.name)) } (signed.badge(one.is_verified)) }
-        td.wrap { bdi { (limited(&one.version)) } }
-        td.wrap.minor { bdi { (limited(&one.kind)) } }
+        td.wrap { (ui::abridged(&one.name)) (signed.badge(one.is_verified)) }
+        td.wrap { (ui::abridged(&one.version)) }
+        td.wrap.minor { (ui::abridged(&one.kind)) }
     } } };
     html! {
         small { (signed.sentence()) }

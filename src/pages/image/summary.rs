@@ -8,7 +8,7 @@ use super::tabs::ImageTab;
 use super::{HEADING_TAGS_MAX, ImagePage};
 use crate::pages::actions::PageAction;
 use crate::pages::addresses;
-use crate::pages::ui::{self, Heading, Icon, Tone, ago_at, capitalized, limited};
+use crate::pages::ui::{self, Heading, Icon, Tone, ago_at, capitalized};
 use crate::registry::image::Artifact;
 use crate::trust::inspection::{Assurance, AttachmentRole, Inspection};
 use crate::values::timestamp::last_days;
@@ -56,7 +56,7 @@ fn heading(page: &ImagePage<'_>) -> Heading {
         @if inspection.blocked.is_some() { (ui::badge(Tone::Bad, Some(Icon::Blocked), "Blocked")) }
     };
     let lead = html! {
-        @if !inspection.description.is_empty() { bdi { (limited(&inspection.description)) } " · " }
+        @if !inspection.description.is_empty() { (ui::abridged(&inspection.description)) " · " }
         (ui::short(&page.image.digest.to_string()))
     };
     Heading {
@@ -110,7 +110,7 @@ fn versions(page: &ImagePage<'_>) -> Markup {
     let config = &page.shown().config;
     html! { @for (label, key) in [("Chart version", "version"), ("App version", "appVersion")] {
         @if let Some(version) = config[key].as_str().filter(|version| !version.is_empty()) {
-            (ui::stat(label, html! { bdi { (limited(version)) } }, ""))
+            (ui::stat(label, ui::abridged(version), ""))
         }
     } }
 }
@@ -129,7 +129,7 @@ fn findings(inspection: &Inspection, now_ms: u64) -> Markup {
 fn signature(inspection: &Inspection) -> Markup {
     let facts = inspection.signed();
     let Some(fact) = facts.first() else { return html! {} };
-    let brief = html! { bdi { (capitalized(limited(&fact.brief))) } };
+    let brief = ui::abridged(&capitalized(&fact.brief));
     match fact.assurance {
         Assurance::Verified => ui::stat("Signature", brief, "Proves its origin, not its safety"),
         Assurance::Unverified => ui::stat("Signature", "Unverified", "Not by a signer of this registry"),
@@ -145,7 +145,7 @@ fn size(inspection: &Inspection) -> Markup {
         0..=PLATFORMS_MAX => platforms.join(", "),
         count => format!("{count} platforms"),
     };
-    ui::stat(label, size, html! { bdi { (limited(&names)) } })
+    ui::stat(label, size, html! { (ui::abridged(&names)) })
 }
 
 fn pulls(inspection: &Inspection, now_ms: u64) -> Markup {

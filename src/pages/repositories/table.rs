@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use super::listing::{FOLDERS_MAX, ListOrder, ListQuery, RepositoryList, RepositoryRow, RowRelease};
 use crate::pages::addresses::{self, of_image};
 use crate::pages::repository::kind_badge;
-use crate::pages::ui::{self, Icon, Tone, limited};
+use crate::pages::ui::{self, Icon, Tone};
 
 /// The form that filters and sorts the list.
 pub(super) fn form(asked: &ListQuery, list: &RepositoryList) -> Markup {
@@ -74,7 +74,7 @@ pub(super) fn rows(asked: &ListQuery, rows: &[RepositoryRow], now_ms: u64) -> Ma
 fn name(row: &RepositoryRow) -> Markup {
     let repository = &row.sized.repository;
     let (artifact, description) = match &row.release {
-        RowRelease::Read { about, .. } => (about.artifact, limited(&about.description)),
+        RowRelease::Read { about, .. } => (about.artifact, about.description.as_str()),
         RowRelease::NoTags | RowRelease::Unread | RowRelease::Unreadable => (Default::default(), ""),
     };
     let content = html! {
@@ -83,7 +83,7 @@ fn name(row: &RepositoryRow) -> Markup {
             (kind_badge(artifact))
             (row.origin.badge())
         }
-        @if !description.is_empty() { small.description { bdi { (description) } } }
+        @if !description.is_empty() { small.description { (ui::abridged(description)) } }
         @if let Some(digest) = &row.manifest {
             small { a href=(of_image(repository, digest)) { (ui::short(&digest.to_string())) } }
         }

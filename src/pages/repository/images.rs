@@ -271,7 +271,7 @@ impl ImagesTab<'_> {
                     (self.platforms(image))
                 }
                 @for fact in facts.iter().filter(|fact| fact.topic == Topic::Runs && !fact.brief.is_empty()) {
-                    small { bdi { (limited(&fact.brief).replacen("runs:", "Runs:", 1)) } }
+                    small { (ui::abridged(&fact.brief.replacen("runs:", "Runs:", 1))) }
                 }
             }
             @if !self.of_attachments() {
@@ -315,7 +315,7 @@ impl ImagesTab<'_> {
         let (first, others) = image.platforms.split_at(image.platforms.len().min(ROW_PLATFORMS_MAX));
         html! { @if !first.is_empty() {
             " · "
-            bdi { (limited(&first.join(", "))) }
+            (ui::abridged(&first.join(", ")))
             @if !others.is_empty() {
                 " and " a href={ (addresses::of_image(self.repository, image.digest)) "&tab=layers" } { (others.len()) " more" }
             }

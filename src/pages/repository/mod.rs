@@ -15,7 +15,7 @@ use maud::{Markup, html};
 use super::actions::{Offers, PageAction};
 use super::addresses::{self, crumbs_to, see};
 use super::layout::{Live, Page, Section};
-use super::ui::{self, Heading, Icon, Tab, Tone, limited};
+use super::ui::{self, Heading, Icon, Tab, Tone};
 use crate::access::Client;
 use crate::admission::workloads::Patience;
 use crate::http::error::{Code, HttpError};
@@ -121,7 +121,7 @@ impl RepositoryPage<'_> {
         let has_description = !about.description.is_empty();
         let has_source = !about.source.is_empty();
         let lead = html! {
-            @if has_description { bdi { (limited(&about.description)) } }
+            @if has_description { (ui::abridged(&about.description)) }
             @if has_description && has_source { br; }
             @if has_source { "Source: " (ui::source_link(&about.source)) }
         };

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use super::addresses::in_query;
 use super::affected::AnswerQuery;
 use super::layout::{Page, Section};
-use super::ui::{self, Heading, Icon, Tone, limited};
+use super::ui::{self, Heading, Icon, Tone};
 use crate::admission::workloads::Patience;
 use crate::http::error::HttpError;
 use crate::http::request::{client, query};
@@ -93,7 +93,7 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
         asked: AnswerQuery::of(&request, node.consensus.now_ms()),
     };
     let lead = html! {
-        "Results for “" bdi { (limited(&text)) } "”"
+        "Results for “" (ui::abridged(&text)) "”"
         @if search.only.is_some() { ". " a href={ "/ui/search?q=" (in_query(&text)) } { "Show all kinds of results" } }
     };
     let results = node

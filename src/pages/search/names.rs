@@ -11,7 +11,7 @@ use super::GroupCard;
 use super::terms::{RepositoryRank, SearchTerms};
 use crate::pages::addresses::{of_image, of_repository, of_tags};
 use crate::pages::paging::{ListPage, Paging};
-use crate::pages::ui::{self, Icon, Tone, counted, limited};
+use crate::pages::ui::{self, Icon, Tone, counted};
 use crate::registry::view::{Repository, View};
 use crate::trust::inspection::index::Searcher;
 use crate::values::version::TagByVersion;
@@ -82,7 +82,7 @@ impl NameSearch<'_> {
         let (artifact, description) = about.unwrap_or_default();
         let name = html! {
             a href=(of_repository(repository)) { (repository.name().as_str()) }
-            @if !description.is_empty() { small { bdi { (limited(description)) } } }
+            @if !description.is_empty() { small { (ui::abridged(description)) } }
         };
         html! { tr {
             td.name { (ui::named(Icon::of(&artifact), &name)) }

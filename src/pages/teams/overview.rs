@@ -105,7 +105,7 @@ impl ManagedElsewhere {
     /// The place, as it follows the word "from".
     pub(super) fn place(&self) -> Markup {
         match self {
-            Self::Source(source) => html! { "the source " bdi { (ui::limited(source)) } },
+            Self::Source(source) => html! { "the source " (ui::abridged(source)) },
             Self::OtherSite => html! { "another site" },
         }
     }

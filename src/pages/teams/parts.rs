@@ -19,7 +19,7 @@ pub(super) fn right(member: &TeamMember, paths: &Paths) -> Markup {
     html! { div.row {
         (ui::badge(Tone::Neutral, None, ui::capitalized(&member.may.to_string())))
         @for pattern in &member.repositories {
-            code { bdi { (ui::limited(pattern)) } }
+            code { bdi { (pattern) } }
             @if !paths.covers(pattern) { (ui::badge(Tone::Warning, None, "Outside the team, so it has no effect")) }
         }
     } }

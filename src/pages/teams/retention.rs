@@ -103,7 +103,7 @@ fn table(rules: &[RuleRow], team: &str, offers: &Offers, paging: &Paging, addres
     let rows = html! {
         @for RuleRow { patterns, words, id } in page.rows(rules) {
             tr {
-                td.name { @for pattern in patterns { div { code { bdi { (ui::limited(pattern)) } } } } }
+                td.name { @for pattern in patterns { div { code { bdi { (pattern) } } } } }
                 td.wrap { bdi { (words) } }
                 td.buttons { @if let Some(id) = id {
                     (offers.button(&PageAction::EditRetention { team: team.to_owned(), rule: id.clone() }))

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::text::limited;
+use super::text::abridged;
 
 /// The longest id that is linked, in bytes.
 const ID_MAX: usize = 40;
@@ -32,7 +32,7 @@ const OSV_PREFIXES: [&str; 17] = [
 pub(in crate::pages) fn advisory(id: &str) -> Markup {
     html! { @match address(id) {
         Some(address) => a.nowrap href=(address) rel="noreferrer" { (id) },
-        None => bdi { (limited(id)) },
+        None => (abridged(id)),
     } }
 }
 

@@ -18,7 +18,7 @@ pub(super) use field::TextField;
 pub(super) use icons::Icon;
 pub(super) use moment::{moment, to_minute, with_exact_time, with_readable_times, with_seconds};
 pub(super) use text::{
-    account, ago, ago_at, by, capitalized, counted, limited, long_text, more, number, short, short_reference,
+    abridged, account, ago, ago_at, by, capitalized, counted, limited, long_text, more, number, short, short_reference,
     source_link, time_span, with_quotes,
 };
 pub(super) use trust::{findings, severity, signature, unverified};

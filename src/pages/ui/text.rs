@@ -77,6 +77,11 @@ pub(in crate::pages) fn limited(text: &str) -> &str {
     text.char_indices().nth(TEXT_MAX).map_or(text, |(end, _)| &text[..end])
 }
 
+/// A text that a stranger wrote, within a line or a row. A long one ends with an ellipsis.
+pub(in crate::pages) fn abridged(text: &str) -> Markup {
+    html! { bdi { (limited(text)) @if limited(text) != text { "…" } } }
+}
+
 /// A text that a stranger wrote, as a block. Of a long one, only the beginning is shown until the reader opens it.
 pub(in crate::pages) fn long_text(text: &str, show: fn(&str) -> Markup) -> Markup {
     if limited(text) == text {

@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use super::{FindingsQuery, SeverityFilters};
 use crate::pages::addresses::in_query;
 use crate::pages::affected::title;
-use crate::pages::ui::{self, Tone, capitalized, counted, limited, number, unverified};
+use crate::pages::ui::{self, Tone, capitalized, counted, number, unverified};
 use crate::trust::inspection::index::{FindingFilter, GapKind, ImageFindings, IndexedFinding, Searcher};
 use crate::trust::scans::Severity;
 
@@ -88,7 +88,7 @@ fn scan_state(image: &ImageFindings<'_>) -> Markup {
             (ui::badge(Tone::Warning, None, state))
             @if image.is_unverified || image.has_claims() { (unverified()) }
         }
-        @if gap.reason != "no scan" { small { bdi { (capitalized(limited(&gap.reason))) } "." } }
+        @if gap.reason != "no scan" { small { (ui::abridged(&capitalized(&gap.reason))) "." } }
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) async fn show(
             @if typed.is_empty() {
                 (ui::note(Tone::Info, "This repository has no earlier version of this image."))
             } @else {
-                (ui::note(Tone::Bad, html! { "This repository has no image " bdi { (limited(typed)) } "." }))
+                (ui::note(Tone::Bad, html! { "This repository has no image " (ui::abridged(typed)) "." }))
             }
             (nearby.form(&repository, reference, limited(typed)))
         };

@@ -87,7 +87,7 @@ fn with_sources(mut text: ListText, comparison: &Comparison, lists: &[ReportedLi
         text.remark =
             Some(html! { @for (list, name) in lists.iter().zip(&comparison.names) { @for report in &list.reports {
                 (brief(name)) ": " @if report.signers.is_empty() { "unverified" } @else { "signed" } " report"
-                @if !report.tool.is_empty() { " by " bdi { (ui::limited(&report.tool)) } }
+                @if !report.tool.is_empty() { " by " (ui::abridged(&report.tool)) }
                 @if report.is_undated { ", attached on " } @else { ", made on " }
                 (format!("{:.10}. ", report.time))
             } } });
