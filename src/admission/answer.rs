@@ -10,6 +10,7 @@ use kube::core::admission::AdmissionResponse;
 use serde_json::Value;
 
 use super::decide::{Decision, Effect, Finding, Image, Reason};
+use crate::documents::policy::rule_in_words;
 use crate::values::escape;
 use crate::values::text::first_of;
 
@@ -213,7 +214,7 @@ fn objection(finding: &Finding) -> String {
 
 /// Who objects, and why.
 fn grounds(finding: &Finding) -> String {
-    let rule = finding.rule.as_ref().map_or_else(String::new, |rule| format!(", rule {rule}"));
+    let rule = finding.rule.as_ref().map_or_else(String::new, |rule| format!(", {}", rule_in_words(rule)));
     format!("{}{rule}: {}", finding.source(), finding.reason)
 }
 

@@ -400,7 +400,7 @@ impl Policy {
 
     /// The name of one of its exceptions in reports.
     pub(crate) fn name_of(&self, rule: &CompiledRule, exception: &Exception) -> String {
-        format!("policy {}, rule {}, {exception}", self.name, rule.name)
+        format!("policy {}, {}, {exception}", self.name, rule_in_words(&rule.name))
     }
 
     /// Whether it leaves the objects of a ServiceAccount (`NAMESPACE/NAME`) as they are written.
