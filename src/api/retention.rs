@@ -77,6 +77,9 @@ pub(crate) struct RetentionCoverage {
     pub(crate) rules: u64,
     /// The number of repositories that they match, without those that follow another site.
     pub(crate) repositories: u64,
+    /// Whether one of the rules has `keep_pulled`.
+    #[serde(default)]
+    pub(crate) keeps_pulled: bool,
 }
 
 /// A tag that no retention rule keeps.
@@ -227,9 +230,10 @@ async fn rules_for(
 
 async fn coverage_of(node: &Node, rules: Arc<RetentionRules>) -> Result<RetentionCoverage, HttpError> {
     let count = rules.count() as u64;
+    let keeps_pulled = rules.keeps_pulled();
     let repositories = node.maintenance.covered_repositories(rules).await?;
     // The repositories of an owner may be covered by a wider rule.
-    Ok(RetentionCoverage { rules: count.max(repositories.min(1)), repositories })
+    Ok(RetentionCoverage { rules: count.max(repositories.min(1)), repositories, keeps_pulled })
 }
 
 async fn plan_of(

@@ -294,6 +294,11 @@ impl RetentionRules {
         self.rules.iter().filter(|rule| self.looks_at(rule.repositories.as_str())).count()
     }
 
+    /// Whether any of the rules that [`Self::count`] counts has `keep_pulled`.
+    pub(crate) fn keeps_pulled(&self) -> bool {
+        self.rules.iter().any(|rule| rule.keep_pulled.is_some() && self.looks_at(rule.repositories.as_str()))
+    }
+
     /// The same rules, for a plan that only looks at some paths.
     pub(crate) fn within(self, paths: Paths) -> Self {
         Self { within: Some(paths), ..self }

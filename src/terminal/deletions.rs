@@ -57,10 +57,13 @@ pub(crate) fn why_tags_stay(coverage: RetentionCoverage) -> String {
         1 => "1 repository".to_owned(),
         count => format!("{count} repositories"),
     };
-    format!(
-        "The rules match {repositories}, but each tag there is kept by a rule, or is immutable, blocked or in use. If you \
-         have just added `keep_pulled`, note that it counts all tags as pulled at that time."
-    )
+    let mut text = format!(
+        "The rules match {repositories}, but each tag there is kept by a rule, or is immutable, blocked or in use."
+    );
+    if coverage.keeps_pulled {
+        text.push_str(" When `keep_pulled` is added, all tags count as just pulled.");
+    }
+    text
 }
 
 /// Says that automatic deletions are paused, and why.
