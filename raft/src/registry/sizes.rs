@@ -12,11 +12,6 @@ use crate::state_machine::{all_measured, keys};
 const DELETIONS_PAGE: usize = 100;
 
 impl Registry {
-    /// The size of a repository; `None` if it does not exist.
-    pub fn repository_size(&self, repository: &RepositoryName) -> Result<Option<RepositorySize>, StorageError> {
-        Ok(self.row::<RepositoryRecord>(&keys::repository(repository))?.map(|record| record.size))
-    }
-
     /// The level of the state.
     pub(super) fn level(&self) -> Result<u32, StorageError> {
         Ok(self.row(&keys::level())?.unwrap_or(level::FIRST))
