@@ -61,13 +61,6 @@ impl Connection {
         self.writer.flush().await
     }
 
-    /// Sends one piece of a chunked body; an empty one ends it.
-    pub async fn write_chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.write(format!("{:x}\r\n", bytes.len()).as_bytes()).await?;
-        self.write(bytes).await?;
-        self.write(b"\r\n").await
-    }
-
     /// Sends pieces of a chunked body until the peer answers or that many bytes are sent; how many were, and the answer.
     pub async fn send_until_answered(
         &mut self,
