@@ -15,7 +15,7 @@ use crate::values::timestamp::ago;
 /// Print who signed an image, how it was built and on which base, what its scans found, and where it runs.
 ///
 /// `verified` means that a signer of this registry vouches for a statement. Anybody who may push could have made an
-/// `unverified` one. Where the image runs is only shown with the permission `audit`.
+/// `unverified` one. Only the owners of its team, and accounts with `audit`, see where the image runs.
 ///
 /// Example: `flotilla inspect shop/api:v1.9 --findings critical`
 #[derive(Debug, clap::Args)]

@@ -33,23 +33,37 @@ fn described(name: &str, command: &Command) -> String {
     let about = command.get_long_about().or(command.get_about()).expect("a description").to_string();
     let mut text = format!("### {name}\n\n") + String::from_iter(about.split("\n\n").map(paragraph)).as_str();
     let inner = Vec::from_iter(command.get_subcommands().filter(|inner| !inner.is_hide_set()));
-    if inner.is_empty() || command.get_arguments().next().is_some() {
-        let usage = command.clone().bin_name(name).render_usage().to_string();
-        let usage = Vec::from_iter(usage.trim_start_matches("Usage:").lines().map(str::trim)).join("\n");
+    let usage = command.clone().bin_name(name).render_usage().to_string();
+    let usage = Vec::from_iter(usage.trim_start_matches("Usage:").lines().map(str::trim)).join("\n");
+    let repeats_heading = usage.trim_end_matches(" [OPTIONS]") == name;
+    if !repeats_heading && (inner.is_empty() || command.get_arguments().next().is_some()) {
         text += &format!("```text\n{usage}\n```\n\n");
     }
     let keys = Config::keys();
     let has_settings = keys.iter().all(|key| command.get_arguments().any(|option| option.get_id() == key.as_str()));
     let is_setting = |option: &Arg| has_settings && keys.iter().any(|key| option.get_id() == key.as_str());
-    text += &options(command.get_arguments().filter(|option| !is_connection(option) && !is_setting(option)));
+    let is_own = |option: &&Arg| !is_connection(option) && !is_setting(option) && !is_plain_json(option);
+    text += &options(command.get_arguments().filter(is_own));
     if has_settings {
         text += "Also takes an option for each setting in the [configuration of a node](configuration.md).\n\n";
     }
+    let mut shared = Vec::new();
+    if command.get_arguments().any(is_plain_json) {
+        shared.push("`--json`".to_owned());
+    }
     if command.get_arguments().any(is_connection) {
-        text += &format!("Takes the {}.\n\n", link("connection options", CONNECTION));
+        shared.push(format!("the {}", link("connection options", CONNECTION)));
+    }
+    if !shared.is_empty() {
+        text += &format!("Takes {}.\n\n", shared.join(" and "));
     }
     text + String::from_iter(inner.iter().map(|inner| described(&format!("{name} {}", inner.get_name()), inner)))
         .as_str()
+}
+
+/// Whether it is `--json`, and its help says nothing that is particular to the command.
+fn is_plain_json(option: &Arg) -> bool {
+    !option.is_hide_set() && option.get_long() == Some("json") && meaning(option) == "Print JSON."
 }
 
 /// A paragraph of a help text: a command, or prose.

@@ -24,7 +24,7 @@ pub(crate) struct AuditRecord<'a> {
     /// The groups of the client.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(crate) groups: Cow<'a, [String]>,
-    /// `password`, `robot token`, `id token`, `access token` or `cluster secret`; null for an anonymous client.
+    /// How the client logged in, such as `password`, `robot token` or `session`; null for an anonymous client.
     pub(crate) authenticated_by: Option<Cow<'a, str>>,
     /// The user that the client wanted to be, if it exists. The password may have been wrong.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use chaos_tests::generated::{self, link, table};
 use chaos_tests::tools;
 use serde_json::Value;
 
 use super::schema::{elements, text};
-use crate::surface::read;
 
 /// The labels that select one installation. They would only obscure the thresholds.
 const SELECTORS: [&str; 2] = [r#"namespace="flotilla", job="flotilla""#, r#"namespace="flotilla""#];
@@ -23,7 +22,6 @@ fn the_manual_describes_every_alert() -> Result<()> {
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let rules: Value = serde_saphyr::from_str(&String::from_utf8(output.stdout)?)?;
 
-    let kinds = read("src/process/problems/kinds.rs")?;
     let mut index = Vec::new();
     let mut sections = String::new();
     for rule in elements(&rules["spec"]["groups"]).flat_map(|group| elements(&group["rules"])) {
@@ -31,30 +29,24 @@ fn the_manual_describes_every_alert() -> Result<()> {
         let [summary, advice] = ["summary", "description"].map(|key| filled(text(&rule["annotations"][key])));
         index.push([link(name, name), severity.to_owned(), format!("`{delay}`"), summary.clone()]);
         sections += &format!("## {name}\n\n{summary}\n\nFires with the severity `{severity}` after `{delay}` of ");
-        sections += &condition(text(&rule["expr"]), &kinds)?;
+        sections += &condition(text(&rule["expr"]));
         sections += &format!("**What to do:** {advice}\n\n");
     }
     let index = table(["Alert", "Severity", "After", "Summary"], index);
     generated::part("docs/alerts.md", "alerts", &(index + sections.as_str()))
 }
 
-/// The problems that an expression lists, as their comments in `kinds` explain them; or else the expression.
-fn condition(expression: &str, kinds: &str) -> Result<String> {
+/// The problems that an expression lists, or else the expression.
+fn condition(expression: &str) -> String {
     let Some((_, listed)) = expression.split_once("flotilla_problems").and_then(|(_, it)| it.split_once("name=~\""))
     else {
         let expression = SELECTORS.iter().fold(expression.to_owned(), |it, labels| it.replace(labels, ""));
         let expression = expression.replace("{, ", "{").replace(", }", "}").replace("{}", "");
-        return Ok(format!("this condition:\n\n```text\n{expression}\n```\n\n"));
+        return format!("this condition:\n\n```text\n{expression}\n```\n\n");
     };
-    let mut rows = Vec::new();
-    for problem in listed.split('"').next().unwrap_or_default().split('|') {
-        let (before, _) = kinds.split_once(&format!(" = \"{problem}\",")).context(problem.to_owned())?;
-        let comment = before.lines().rev().skip(1).map_while(|line| line.trim().strip_prefix("///"));
-        let comment = comment.fold(String::new(), |below, line| format!("{line}{below}"));
-        rows.push([format!("`{problem}`"), comment.trim().to_owned()]);
-    }
-    let which = if rows.len() == 1 { "this problem" } else { "any of these problems" };
-    Ok(format!("{which}:\n\n{}", table(["Problem", "Meaning"], rows)))
+    let problems = Vec::from_iter(listed.split('"').next().unwrap_or_default().split('|'));
+    let which = if problems.len() == 1 { "this [problem]" } else { "any of these [problems]" };
+    format!("{which}(reference/problems.md#problems): `{}`.\n\n", problems.join("`, `"))
 }
 
 /// An annotation with placeholders instead of Prometheus's templates.

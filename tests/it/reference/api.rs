@@ -89,9 +89,9 @@ fn described(operation: &Value, permission: &str) -> String {
     let responses = responses.map(|(status, response)| {
         let body = if status.starts_with('2') { content(response) } else { String::new() };
         let parts = [body, prose(text(&response["description"]))].into_iter().filter(|part| !part.is_empty());
-        [format!("`{status}`"), Vec::from_iter(parts).join(". ")]
+        format!("- `{status}`: {}\n", Vec::from_iter(parts).join(". "))
     });
-    section + table(["Status", "Response"], responses).as_str()
+    section + String::from_iter(responses).as_str() + "\n"
 }
 
 /// The type of a body in JSON, or else its media type.
