@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::Cluster;
-use chaos_tests::image::Image;
+use chaos_tests::image::{Image, sha256};
 use chaos_tests::issuer::{self, Issuer};
 use chaos_tests::kubernetes::Kubernetes;
 use chaos_tests::process::Signal;
@@ -248,6 +248,15 @@ fn service_accounts_log_in_and_get_permissions_from_roles() -> Result<()> {
         operator.manifest("payments/app", "v1").await?.expect(&[403])?;
         operator.post("/v2/payments/shared/blobs/uploads/").await?.expect(&[403])?;
         operator.delete("/v2/payments/shared/manifests/v1").await?.expect(&[403])?;
+
+        // docker checks each layer after its upload, also one that only a deleted image has.
+        let deleted = Image::random(&mut rand::rng(), &[2_000]);
+        root.push("payments/shared", "deleted", &deleted, Way::Put).await?;
+        root.delete(&format!("/v2/payments/shared/manifests/{}", deleted.digest)).await?.expect(&[202])?;
+        deployer.push_blob("payments/shared", &deleted.blobs[1], Way::Put).await?;
+        let layer = format!("/v2/payments/shared/blobs/{}", sha256(&deleted.blobs[1]));
+        deployer.head(&layer).await?.expect(&[200])?;
+        operator.head(&layer).await?.expect(&[404])?;
 
         // A rollout causes one question and its check for wildcards, and does not use up those of its account.
         let questions = || Ok::<_, anyhow::Error>(kubernetes.audit_log()?.matches("/subjectaccessreviews").count());

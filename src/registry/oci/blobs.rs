@@ -31,7 +31,12 @@ pub(crate) async fn get(
 ) -> Result<HttpResponse, HttpError> {
     let digest: Digest = digest.parse()?;
     repository.prepare_blob(digest).await?;
-    let found = oci.find(|| Ok(repository.content(Item::Blob(digest), Purpose::Pull)?)).await?;
+    let mut found = oci.find(|| Ok(repository.content(Item::Blob(digest), Purpose::Pull)?)).await?;
+    // Only deleted or blocked images have this blob. Roles are checked so late to spare the API server.
+    if found.is_none() && repository.link(&digest)?.is_some() {
+        let with_role = Box::pin(repository.with_push_role(request)).await?;
+        found = with_role.content(Item::Blob(digest), Purpose::Pull)?;
+    }
     let unknown = || HttpError::blob_unknown(&digest).revision(oci.consensus.applied_index());
     let grant = found.and_then(Handout::granted).ok_or_else(unknown)?;
 

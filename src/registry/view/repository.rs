@@ -37,6 +37,8 @@ pub(crate) struct Repository {
     pub(super) blocked_blobs: BlockedBlobs,
     /// Whether the client reads it as a replica.
     pub(super) is_followed: bool,
+    /// Whether a role in Kubernetes is known to let the client push to it.
+    has_push_role: bool,
 }
 
 impl Repository {
@@ -47,7 +49,7 @@ impl Repository {
         notes: ContentNotes,
         blocked_blobs: BlockedBlobs,
     ) -> Self {
-        Self { registry, name, client, notes, blocked_blobs, is_followed: false }
+        Self { registry, name, client, notes, blocked_blobs, is_followed: false, has_push_role: false }
     }
 
     /// The repository in the path of a request, exactly as the guard has checked it.
@@ -58,6 +60,16 @@ impl Repository {
         let name = checked_repository(request).ok_or_else(HttpError::internal)?;
         let registry = super::guard(request)?.consensus.registry().clone();
         Ok(Self::new(registry, name, client(request)?, ContentNotes::of(request), BlockedBlobs::of(request)?))
+    }
+
+    /// The same repository, once Kubernetes has been asked whether a role lets the client push to it.
+    ///
+    /// # Errors
+    /// 503 if the API server does not answer.
+    pub(crate) async fn with_push_role(&self, request: &HttpRequest) -> Result<Self, HttpError> {
+        let access = super::guard(request)?.access();
+        let role = access.role(&self.client.identity, Permission::Push, Some(&self.name)).await?;
+        Ok(Self { has_push_role: role.is_some(), ..self.clone() })
     }
 
     /// Whether the client may read blocked manifests.
@@ -76,7 +88,7 @@ impl Repository {
     /// Whether the client may read the blobs of deleted and blocked images. A push must find the blobs that it has
     /// uploaded, and its manifest can name any blob of the repository anyway.
     pub(crate) fn may_read_all_blobs(&self) -> bool {
-        self.client.is_permitted(Permission::Push, Some(&self.name)) || self.may_read_deleted()
+        self.has_push_role || self.client.is_permitted(Permission::Push, Some(&self.name)) || self.may_read_deleted()
     }
 
     /// Whether a manifest was deleted together with an index.
