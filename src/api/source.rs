@@ -325,7 +325,14 @@ async fn source_manifest(node: web::Data<Node>, request: HttpRequest) -> Result<
     let unknown = || HttpError::manifest_unknown(digest);
     let repository = View::of(&request)?.followed_repository(&offer.scope, repository)?.ok_or_else(unknown)?;
     let name = repository.name().clone();
+    let can_keep_private = offer.level >= level::PRIVATE_CACHES;
     let manifest = blocking_http(move || offer.manifest(&name, &digest)).await?.ok_or_else(unknown)?;
+    // The replica would serve the image to anonymous clients, also after its upgrade.
+    if manifest.is_private && !can_keep_private {
+        return Err(HttpError::unavailable(format!(
+            "{repository} has private images of a former cache: complete the upgrade of the replica site first"
+        )));
+    }
     let handout = repository.content(Item::KeptManifest(digest), Purpose::Download)?;
     let grant = handout.and_then(Handout::granted).ok_or_else(unknown)?;
     let content = STANDARD.encode(content::read(&node.oci, &grant).await?);

@@ -180,11 +180,6 @@ impl Replica {
     /// Keeps a repository from anonymous clients, as at the primary.
     async fn keep_private(&self, repository: &RepositoryName) -> Result<(), FollowError> {
         let consensus = &self.site.consensus;
-        if consensus.level() < flotilla_raft::level::PRIVATE_CACHES {
-            let reason =
-                anyhow::anyhow!("{repository} has private images of a former cache: complete the upgrade here first");
-            return Err(reason.into());
-        }
         let notes = CacheNotes::for_repository(repository.clone(), UpstreamVisibility::assumed_private());
         let answer = consensus.propose(uuid::Uuid::new_v4(), Command::AddCacheNotes(notes)).await?;
         self.site.applied(answer).await.map(drop)

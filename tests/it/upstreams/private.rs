@@ -173,6 +173,14 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
     other.client().manifest("hub/moved", &image.digest).await?.expect(&[401])?;
     command(&other, &other_token, &["repository", "delete", "hub/moved", "--erase", "--yes"]).await?;
 
+    // A replica of the previous release would not keep the image private.
+    let primary = cache.client().logged_in("root", token);
+    let replica = "repositories=hub/**&accounts=false&level=10&follower=00000000-0000-4000-8000-000000000001";
+    for (repository, expected) in [("hub/open", 200), ("hub/closed", 503)] {
+        let path = format!("/api/v1/source/manifest?{replica}&repository={repository}&digest={}", image.digest);
+        primary.get(&path).await?.expect(&[expected])?;
+    }
+
     let follow = json!({"kind": "follow", "name": "main", "urls": cache.urls(), "credentials_file": "login"});
     admin.apply(&follow.to_string()).await?;
     command(&other, &other_token, &["follow", "wait", "--wait", "60s"]).await?;
