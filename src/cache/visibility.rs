@@ -231,8 +231,10 @@ impl Fetcher {
         let registry = self.0.consensus.registry().clone();
         let repository = cached.repository.clone();
         let Some(stored) = registry.visibility(&repository)? else { return Ok(false) };
-        let is_assumed = stored == UpstreamVisibility::assumed_private();
-        if stored.is_public || is_assumed || stored.source == cached.upstream.source(&repository) {
+        let source = cached.upstream.source(&repository);
+        let is_assumed =
+            stored == UpstreamVisibility::assumed_private() || stored == UpstreamVisibility::assumed_private_at(source);
+        if stored.is_public || is_assumed || stored.source == source {
             return Ok(false);
         }
         let manifests = blocking(move || registry.manifests_at(&repository, u64::MAX, None, INHERITED_MAX)).await??;
@@ -290,7 +292,7 @@ impl Fetcher {
             return Ok(None);
         }
         let assumed = match upstream.credentials {
-            Some(_) => UpstreamVisibility::assumed_private(),
+            Some(_) => UpstreamVisibility::assumed_private_at(upstream.source(repository)),
             None => UpstreamVisibility { source: upstream.source(repository), is_public: true },
         };
         Ok(Some(Command::AddCacheNotes(CacheNotes::for_repository(repository.clone(), assumed))))

@@ -180,7 +180,7 @@ impl Replica {
     /// Keeps a repository from anonymous clients, as at the primary.
     async fn keep_private(&self, repository: &RepositoryName) -> Result<(), FollowError> {
         let consensus = &self.site.consensus;
-        let notes = CacheNotes::for_repository(repository.clone(), UpstreamVisibility::assumed_private());
+        let notes = CacheNotes::for_repository(repository.clone(), UpstreamVisibility::private_at_primary());
         let answer = consensus.propose(uuid::Uuid::new_v4(), Command::AddCacheNotes(notes)).await?;
         self.site.applied(answer).await.map(drop)
     }

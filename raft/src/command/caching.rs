@@ -21,6 +21,16 @@ impl UpstreamVisibility {
     pub fn assumed_private() -> Self {
         Self { source: Digest::of(Algorithm::Sha256, b""), is_public: false }
     }
+
+    /// As [`Self::assumed_private`], for images that came from `source`. No other source can vouch for them as a whole.
+    pub fn assumed_private_at(source: Digest) -> Self {
+        Self { source: Digest::of(Algorithm::Sha256, format!("assumed at {source}").as_bytes()), is_public: false }
+    }
+
+    /// For images that are private at another site. They came from none of this site's upstreams.
+    pub fn private_at_primary() -> Self {
+        Self { source: Digest::of(Algorithm::Sha256, b"primary"), is_public: false }
+    }
 }
 
 /// What a cache knows besides its images.
