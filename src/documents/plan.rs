@@ -103,6 +103,11 @@ impl ChangePlanner<'_> {
         {
             return Err(ChangeError::invalid(contradiction));
         }
+        if !terms.origin.is_backup()
+            && let Some(publication) = teams.unintended_publication()?
+        {
+            return Err(ChangeError::invalid(publication));
+        }
         check_follows(registry, &put, deleted)?;
         check_unchanged(registry, deleted, terms.unchanged_since)?;
         let defined = in_force.defined_with(registry, &put, deleted)?;

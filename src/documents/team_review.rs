@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_raft::actor::ANONYMOUS;
 use flotilla_raft::rules::Quota;
 use flotilla_raft::{Actor, DocumentKind, DocumentName, Registry};
 use flotilla_storage::StorageError;
@@ -83,6 +84,24 @@ impl<'a> TeamReview<'a> {
             "delegations: {name} has owners, so the access document also delegates its retention for {paths}, but the \
              retention document gives it other paths: remove {name} from the delegations there, or rename one of the two"
         ))
+    }
+
+    /// Why the change must be refused: a team loses the field `owners`, so the rules for `anonymous` that they may have
+    /// written would count without `public: true`.
+    pub(crate) fn unintended_publication(&self) -> Result<Option<String>, StorageError> {
+        for Team { name, .. } in self.after.iter().filter(|team| team.owners.is_none()) {
+            if self.before.get(name).is_none_or(|former| former.owners.is_none()) {
+                continue;
+            }
+            let rules = self.kept(DocumentKind::Access, name)?.and_then(|text| AccessRules::parse(&text).ok());
+            if rules.is_some_and(|rules| !rules.granted(&[ANONYMOUS.to_owned()]).is_empty()) {
+                return Ok(Some(format!(
+                    "delegations: without `owners`, the rules for anonymous in access/{name} would make its repositories \
+                     public: write `owners: []` instead, or remove those rules first"
+                )));
+            }
+        }
+        Ok(None)
     }
 
     /// The warnings about a document that is applied, or deleted if it has no `content`.

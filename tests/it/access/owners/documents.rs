@@ -35,6 +35,26 @@ fn owners_only_make_a_repository_public_if_the_delegation_allows_it() -> Result<
 }
 
 #[test]
+fn removing_the_owners_of_a_team_makes_nothing_public() -> Result<()> {
+    on_teams(async |cluster, Staff { root, lead, .. }| {
+        push_tags(lead, "pay/app", &["v1"]).await?;
+        root.apply(&TEAMS.replace("path: pay,", "path: pay, public: true,")).await?;
+        lead.apply("{kind: access, name: pay, rules: [{who: [anonymous], may: pull, repositories: [pay/app]}]}")
+            .await?;
+        root.apply(TEAMS).await?;
+
+        let without_owners = TEAMS.replace(", owners: ['group:leads']", "");
+        is_refused(root, &without_owners, 400, "owners: []").await?;
+        root.apply(&TEAMS.replace("['group:leads']", "[]")).await?;
+        cluster.client().manifest("pay/app", "v1").await?.expect(&[401])?;
+
+        root.apply("{kind: access, name: pay}").await?;
+        root.apply(&without_owners).await?;
+        Ok(())
+    })
+}
+
+#[test]
 fn an_owner_can_remove_members_after_a_path_was_taken_away_but_add_none_for_it() -> Result<()> {
     on_teams(async |_, Staff { root, lead, .. }| {
         let members = |who: &str| {
