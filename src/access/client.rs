@@ -312,9 +312,19 @@ impl Client {
         self.expires_ms.is_none_or(|expires_ms| access.0.consensus.now_ms() < expires_ms)
     }
 
-    /// Whether its token is still valid, and the accounts and access rules are still those of its request.
+    /// Whether its session has been ended by logging out, or that cannot be read.
+    fn has_logged_out(&self, access: &Access) -> bool {
+        let Some(session) = &self.session else { return false };
+        match access.0.consensus.registry().logouts(&session.who) {
+            Ok(logouts) => logouts.has_ended(session.issued_ms),
+            Err(_) => true,
+        }
+    }
+
+    /// Whether its token or session is still valid, and the accounts and access rules are still those of its request.
     pub(crate) fn is_current(&self, access: &Access) -> bool {
         self.is_valid(access)
+            && !self.has_logged_out(access)
             && self
                 .accounts
                 .as_ref()

@@ -37,6 +37,30 @@ fn logging_out_ends_that_session_at_every_node() -> Result<()> {
 }
 
 #[test]
+fn logging_out_ends_an_open_watch_of_that_session() -> Result<()> {
+    on_protected_node(async |cluster, root| {
+        let password = add(cluster, &["user", "add", "carol"]).await?;
+        root.apply("{kind: access, rules: [{who: ['user:carol'], may: pull, repositories: ['**']}]}").await?;
+        let url = &cluster.node(0).url;
+        let mut browser = Visitor::logged_in(url, "carol", &password).await?;
+        let mut copy = browser.clone();
+        let proof = browser.proof(url).await?;
+        let log_out_and_push = async {
+            // A watch that begins later is refused anyway.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            browser.send(Method::POST, url, "/logout", &proof).await?.expect(&[303])?;
+            root.push("later/app", "v1", &Image::random(&mut rand::rng(), &[100]), Way::Put).await?;
+            anyhow::Ok(())
+        };
+        let (watched, pushed) = tokio::join!(copy.get(url, "/api/v1/watch?wait=5"), log_out_and_push);
+        pushed?;
+        let events = watched?.text();
+        ensure!(!events.contains("later/app"), "{events}");
+        Ok(())
+    })
+}
+
+#[test]
 fn the_repositories_of_a_team_are_only_public_while_its_delegation_says_so() -> Result<()> {
     on_protected_node(async |cluster, root| {
         let delegate = async |is_public: bool| {
