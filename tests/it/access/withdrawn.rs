@@ -43,18 +43,14 @@ fn logging_out_ends_an_open_watch_of_that_session() -> Result<()> {
         root.apply("{kind: access, rules: [{who: ['user:carol'], may: pull, repositories: ['**']}]}").await?;
         let url = &cluster.node(0).url;
         let mut browser = Visitor::logged_in(url, "carol", &password).await?;
-        let mut copy = browser.clone();
         let proof = browser.proof(url).await?;
-        let log_out_and_push = async {
-            // A watch that begins later is refused anyway.
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            browser.send(Method::POST, url, "/logout", &proof).await?.expect(&[303])?;
-            root.push("later/app", "v1", &Image::random(&mut rand::rng(), &[100]), Way::Put).await?;
-            anyhow::Ok(())
-        };
-        let (watched, pushed) = tokio::join!(copy.get(url, "/api/v1/watch?wait=5"), log_out_and_push);
-        pushed?;
-        let events = watched?.text();
+        let cookies = Vec::from_iter(browser.cookies.iter().map(|(name, value)| format!("{name}={value}")));
+        let watch = reqwest::Client::new().get(format!("{url}/api/v1/watch?wait=5"));
+        let watch = watch.header("cookie", cookies.join("; ")).send().await?.error_for_status()?;
+
+        browser.send(Method::POST, url, "/logout", &proof).await?.expect(&[303])?;
+        root.push("later/app", "v1", &Image::random(&mut rand::rng(), &[100]), Way::Put).await?;
+        let events = watch.text().await?;
         ensure!(!events.contains("later/app"), "{events}");
         Ok(())
     })
