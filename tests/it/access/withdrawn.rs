@@ -37,6 +37,26 @@ fn logging_out_ends_that_session_at_every_node() -> Result<()> {
 }
 
 #[test]
+fn logging_out_ends_an_open_watch_of_that_session() -> Result<()> {
+    on_protected_node(async |cluster, root| {
+        let password = add(cluster, &["user", "add", "carol"]).await?;
+        root.apply("{kind: access, rules: [{who: ['user:carol'], may: pull, repositories: ['**']}]}").await?;
+        let url = &cluster.node(0).url;
+        let mut browser = Visitor::logged_in(url, "carol", &password).await?;
+        let proof = browser.proof(url).await?;
+        let cookies = Vec::from_iter(browser.cookies.iter().map(|(name, value)| format!("{name}={value}")));
+        let watch = reqwest::Client::new().get(format!("{url}/api/v1/watch?wait=5"));
+        let watch = watch.header("cookie", cookies.join("; ")).send().await?.error_for_status()?;
+
+        browser.send(Method::POST, url, "/logout", &proof).await?.expect(&[303])?;
+        root.push("later/app", "v1", &Image::random(&mut rand::rng(), &[100]), Way::Put).await?;
+        let events = watch.text().await?;
+        ensure!(!events.contains("later/app"), "{events}");
+        Ok(())
+    })
+}
+
+#[test]
 fn the_repositories_of_a_team_are_only_public_while_its_delegation_says_so() -> Result<()> {
     on_protected_node(async |cluster, root| {
         let delegate = async |is_public: bool| {

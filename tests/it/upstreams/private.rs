@@ -173,6 +173,14 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
     other.client().manifest("hub/moved", &image.digest).await?.expect(&[401])?;
     command(&other, &other_token, &["repository", "delete", "hub/moved", "--erase", "--yes"]).await?;
 
+    // A replica of the previous release would not keep the image private.
+    let primary = cache.client().logged_in("root", token);
+    let replica = "repositories=hub/**&accounts=false&level=10&follower=00000000-0000-4000-8000-000000000001";
+    for (repository, expected) in [("hub/open", 200), ("hub/closed", 503)] {
+        let path = format!("/api/v1/source/manifest?{replica}&repository={repository}&digest={}", image.digest);
+        primary.get(&path).await?.expect(&[expected])?;
+    }
+
     let follow = json!({"kind": "follow", "name": "main", "urls": cache.urls(), "credentials_file": "login"});
     admin.apply(&follow.to_string()).await?;
     command(&other, &other_token, &["follow", "wait", "--wait", "60s"]).await?;
@@ -232,6 +240,20 @@ fn the_way_in_which_an_image_was_fetched_outlasts_a_change_of_the_credentials() 
             cache.client().manifest("hub/open", "v1").await?.expect(&[200])?;
             cache.client().manifest("hub/closed", "v1").await?.expect(&[401])?;
         }
+
+        // Another registry has a public repository of the same name.
+        let private_digest = origin.client().manifest("closed", "v1").await?.header("docker-content-digest").to_owned();
+        let public = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
+        public.client().push("closed", "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+        root.apply(&super::settings(&public.node(0).url, "")).await?;
+        let other_digest = public.client().manifest("closed", "v1").await?.header("docker-content-digest").to_owned();
+        let outcome = until_ok(SOON, "the other registry has answered", async || {
+            let reply = root.manifest("hub/closed", "v1").await?.expect(&[200])?;
+            ensure!(reply.header("docker-content-digest") == other_digest, "the tag has not moved");
+            Ok(())
+        });
+        public.judged(outcome.await)?;
+        cache.client().manifest("hub/closed", &private_digest).await?.expect(&[401, 404])?;
         Ok(())
     })
 }
