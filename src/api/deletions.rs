@@ -4,6 +4,7 @@ use actix_web::{HttpRequest, HttpResponse, post, web};
 use serde::{Deserialize, Serialize};
 
 use crate::http::error::HttpError;
+use crate::http::request::query;
 use crate::node::Node;
 use crate::registry::maintenance::{FreedSpace, PlannedDeletion};
 use crate::registry::view::{Repository, View};
@@ -24,7 +25,10 @@ pub(crate) struct DeletionPreview {
 ///
 /// Changes nothing.
 #[cfg_attr(test, utoipa::path(
-    params(("repository" = String, Path, description = "The repository; may contain slashes")),
+    params(
+        ("repository" = String, Path, description = "The repository; may contain slashes"),
+        ("erase" = Option<bool>, Query, description = "`true` if the whole repository is to be erased with its history"),
+    ),
     request_body = PlannedDeletion,
     responses((status = 200, body = DeletionPreview)),
 ))]
@@ -34,7 +38,8 @@ pub(super) async fn preview_deletion(
     request: HttpRequest,
     payload: web::Payload,
 ) -> Result<HttpResponse, HttpError> {
-    let deletion: PlannedDeletion = node.read_json(&request, payload, BODY_MAX).await?;
+    let mut deletion: PlannedDeletion = node.read_json(&request, payload, BODY_MAX).await?;
+    deletion.erases = query(&request, "erase").is_some_and(|value| value == "true");
     Ok(HttpResponse::Ok().json(preview(&node, &request, deletion).await?))
 }
 

@@ -9,6 +9,7 @@ use flotilla_storage::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::image_names::NamedImage;
+use super::untagged::UntaggedPage;
 use crate::admission::workloads::Patience;
 use crate::http::checked;
 use crate::http::error::{Code, HttpError, blocking_http};
@@ -115,6 +116,7 @@ pub(crate) struct BriefTag {
         ("repository" = String, Path, description = "The repository; may contain slashes"),
         ("after" = Option<String>, Query, description = "Only tags after this one, from a `Link`"),
         ("brief" = Option<bool>, Query, description = "`true` for only `tag` and `pushed`, which is much faster"),
+        ("untagged" = Option<bool>, Query, description = "`true` for the `images` without a tag instead, with `digest`, `bytes`, `pushed`, `last_tag` and `pulls`"),
     ),
     responses(
         (status = 200, body = DescribedTags, description = "`Link` refers to the next page"),
@@ -125,8 +127,18 @@ pub(crate) struct BriefTag {
 pub(super) async fn describe_tags(node: web::Data<Node>, request: HttpRequest) -> Result<HttpResponse, HttpError> {
     let repository = Repository::of(&request)?;
     let view = View::of(&request)?;
-    let after = query(&request, "after").map(|tag| tag.parse::<Tag>()).transpose()?;
     let freshness = node.catch_up().await?;
+    if query(&request, "untagged").is_some_and(|value| value == "true") {
+        let after = query(&request, "after").map(|digest| digest.parse::<Digest>()).transpose()?;
+        let read = node.inspector.examine(&view, TAGS_WITHIN, move |examiner| {
+            require_repository(&repository, freshness)?;
+            UntaggedPage::read(examiner, &repository, after)
+        });
+        let (page, last) = read.await?;
+        let next = last.map(|last| format!("{}?untagged=true&after={last}", page.repository));
+        return Ok(with_link(at_revision(node.consensus.applied_index(), freshness, &page), next));
+    }
+    let after = query(&request, "after").map(|tag| tag.parse::<Tag>()).transpose()?;
     if query(&request, "brief").is_some_and(|value| value == "true") {
         let (page, last) = blocking_http(move || brief_tags(&repository, after.as_ref(), freshness)).await?;
         let next = last.map(|last| format!("{}?brief=true&after={last}", page.repository));
@@ -167,13 +179,18 @@ impl TagPage {
         limit: usize,
         freshness: Freshness,
     ) -> Result<Self, HttpError> {
-        if !repository.exists()? {
-            return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
-        }
+        require_repository(repository, freshness)?;
         let records = repository.tag_records(after, limit)?;
         let last = if records.len() == limit { records.last().map(|(tag, _)| tag.clone()) } else { None };
         Ok(Self { records, last })
     }
+}
+
+fn require_repository(repository: &Repository, freshness: Freshness) -> Result<(), HttpError> {
+    if !repository.exists()? {
+        return Err(freshness.missing(HttpError::not_found(Code::NameUnknown, "no such repository")));
+    }
+    Ok(())
 }
 
 /// Reads a page, and the tag after which the next one begins. Does blocking I/O.

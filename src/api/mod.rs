@@ -43,6 +43,7 @@ pub(crate) mod time;
 mod token;
 pub(crate) mod transaction;
 pub(crate) mod undo;
+pub(crate) mod untagged;
 mod watch;
 
 use flotilla_raft::Command;

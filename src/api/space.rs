@@ -160,8 +160,8 @@ impl From<Space> for SpaceUse {
 
 impl QuotaUse {
     /// How quotas treat deleted images.
-    pub(crate) const ALLOWANCE: &str = "Deleted images, and those that have lost their tags under a rule, have an allowance as large as \
-                                        the quota. While it is full, deleting makes no room.";
+    pub(crate) const ALLOWANCE: &str = "Deleted images, and untagged ones that a rule will delete, count against the allowance \
+                                        instead. What exceeds the allowance counts as used until it expires.";
 
     pub(crate) fn new(quota: &Quota, content: QuotaContent) -> Self {
         Self {
@@ -192,7 +192,8 @@ impl QuotaUse {
 
     /// How full its allowance for deleted images is, as in `1.2 GiB of 5.0 GiB`.
     pub(crate) fn allowance(&self) -> String {
-        format!("{} of {}", ByteSize(self.deleted_bytes), ByteSize(self.limit_bytes))
+        let note = if self.deleted_bytes >= self.limit_bytes { " (full: deleting makes no room)" } else { "" };
+        format!("{} of {}{note}", ByteSize(self.deleted_bytes), ByteSize(self.limit_bytes))
     }
 }
 

@@ -96,13 +96,19 @@ pub(super) fn tell_notes(ChangedDocument { document, notes, .. }: &ChangedDocume
 pub(super) async fn warn_of_deletions(node: &Node, deletions: BTreeMap<RepositoryName, PlannedDeletion>) -> bool {
     let mut warnings = Vec::new();
     for (repository, deletion) in deletions {
-        let path = format!("/api/v1/deletions/{repository}/preview");
+        let path = format!("/api/v1/deletions/{repository}/preview?erase={}", deletion.erases);
         match request::<DeletionPreview>(node, &path, |request| request.json(&deletion)).await {
             Ok(None) => {}
             Ok(Some(preview)) => {
                 warnings.extend(preview.warnings);
                 if let Some(frees) = preview.frees.filter(|frees| frees.bytes > 0 || !frees.quotas.is_empty()) {
                     complain(format_args!("note: {repository}: {frees}"));
+                    if frees.bytes == 0 && !deletion.tags.is_empty() {
+                        complain(format_args!(
+                            "note: to delete an image, name its digest. `flotilla tag list {repository} --untagged` lists \
+                             those without a tag"
+                        ));
+                    }
                 }
             }
             Err(error) => warnings.push(format!("cannot tell whether this is in use: {error:#}")),

@@ -99,6 +99,9 @@ impl Promote {
             };
             let verb = if done.dry_run { "Would copy" } else { "Copied" };
             let whole = |PromotedRepository { source, target, tags, manifests }: &PromotedRepository| {
+                if *manifests == 0 {
+                    return format!("Skipped {source}, which has no images");
+                }
                 format!("{verb} {source} to {target}: {}, {}", counted(*tags, "tag"), counted(*manifests, "manifest"))
             };
             Vec::from_iter(done.images.iter().map(line).chain(done.repositories.iter().map(whole))).join("\n")

@@ -140,7 +140,7 @@ impl List {
         if all.total > 0 {
             return self.query.show(&all, |all| list(all, self.pattern.is_some()));
         }
-        if !all.quotas.is_empty() && !self.query.json {
+        if !all.quotas.is_empty() && !self.query.json && self.pattern.is_none() {
             say_answer(&all, false, |all| space::quotas(&all.quotas))?;
         }
         let reason = match &self.pattern {
@@ -234,7 +234,8 @@ impl Delete {
     }
 
     async fn delete(&self, name: &RepositoryName) -> anyhow::Result<()> {
-        warn_of_deletions(&self.query.node, [(name.clone(), PlannedDeletion::default())].into()).await;
+        let deletion = PlannedDeletion { erases: self.erase, ..PlannedDeletion::default() };
+        warn_of_deletions(&self.query.node, [(name.clone(), deletion)].into()).await;
         if self.dry_run {
             return self.show_plan(name).await;
         }
@@ -310,7 +311,7 @@ fn is_confirmed(name: &RepositoryName, erases: bool) -> anyhow::Result<bool> {
 }
 
 fn deleted(all: &DeletedRepositories) -> String {
-    let mut table = table(["repository", "size", "deleted", "by", "kept until"]).optional(&["size", "deleted"]);
+    let mut table = table(["repository", "size", "deleted", "by", "kept until"]).optional(&["deleted", "size"]);
     for one in &all.repositories {
         let size = ByteSize(one.bytes).to_string();
         table.add_row([&one.repository, &size, &one.deleted_at, &one.deleted_by, &one.restorable_until]);

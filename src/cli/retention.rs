@@ -184,6 +184,11 @@ pub(super) async fn warn_of_deletions(node: &Node) {
         Ok((RetentionPlan { total: 0, scans_total, .. }, _)) => {
             complain(format_args!("warning: in an hour, these rules delete {}", counted(scans_total, "old scan")));
         }
+        Ok((RetentionPlan { total, untagged_total: untagged @ 1.., .. }, _)) => complain(format_args!(
+            "warning: in an hour, these rules delete {}, and later {} without a tag; `flotilla retention plan` lists them",
+            counted(total, "tag"),
+            counted(untagged, "image")
+        )),
         Ok((RetentionPlan { total, .. }, _)) => complain(format_args!(
             "warning: in an hour, these rules delete {}; `flotilla retention plan` lists them",
             counted(total, "tag")

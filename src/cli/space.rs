@@ -53,7 +53,7 @@ fn text(report: &SpaceReport) -> String {
 
 /// The table of some quotas.
 pub(super) fn quotas(quotas: &[QuotaUse]) -> String {
-    let mut table = table(["quota", "used", "deleted images"]);
+    let mut table = table(["quota", "used", "allowance for deletions"]);
     for quota in quotas {
         table.add_row([quota.name(), quota.to_string(), quota.allowance()]);
     }
@@ -61,7 +61,8 @@ pub(super) fn quotas(quotas: &[QuotaUse]) -> String {
 }
 
 fn repositories(repositories: &[RepositorySpace]) -> String {
-    let mut table = table(["repository", "tagged", "untagged", "deleted", "unfinished"]).optional(&["unfinished"]);
+    let mut table =
+        table(["repository", "tagged", "untagged", "deleted", "unfinished pushes"]).optional(&["unfinished pushes"]);
     for RepositorySpace { repository, space } in repositories {
         let sizes = [space.tagged_bytes, space.untagged_bytes, space.deleted_bytes, space.unfinished_bytes];
         table.add_row([repository.clone()].into_iter().chain(sizes.map(|bytes| ByteSize(bytes).to_string())));

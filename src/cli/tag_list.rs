@@ -10,6 +10,7 @@ use serde_json::json;
 use super::image_names;
 use super::options::Format;
 use crate::api::inspection::{BriefTags, DescribedTag, DescribedTags};
+use crate::api::untagged::{UntaggedImage, UntaggedPage};
 use crate::client::api::Node;
 use crate::process::progress::{Amount, ProgressBar};
 use crate::registry::image::ImageName;
@@ -32,6 +33,10 @@ pub(super) struct List {
     /// The order. Default: `name`, or `pushed` with --long
     #[arg(long, value_enum)]
     sort: Option<TagOrder>,
+
+    /// Print the images without a tag instead, newest first
+    #[arg(long, conflicts_with_all = ["long", "sort"])]
+    untagged: bool,
 
     #[command(flatten)]
     format: Format,
@@ -59,7 +64,9 @@ impl List {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let order = self.sort.unwrap_or(if self.long { TagOrder::Pushed } else { TagOrder::Name });
         let repository = image_names::repository(&self.node, &self.repository).await?;
-        let listed = if self.long {
+        let listed = if self.untagged {
+            self.describe_untagged(&repository).await
+        } else if self.long {
             self.describe(&repository, order).await
         } else if order == TagOrder::Pushed {
             self.name_newest_first(&repository).await
@@ -110,7 +117,7 @@ impl List {
     fn explain_none(&self, repository: &RepositoryName) -> anyhow::Result<()> {
         let reason = format!(
             "{repository} has no tagged image: its images were pushed or cached by digest, or their tags were deleted. \
-             `flotilla tag rollback {repository}:TAG` restores a tag"
+             --untagged lists them, and `flotilla tag rollback {repository}:TAG` restores a tag"
         );
         say_empty(&json!({ "repository": repository, "tags": [] }), self.format.is_json(), reason)
     }
@@ -120,6 +127,31 @@ impl List {
             tags.iter().for_each(say);
         }
         self.format.report(&json!({ "repository": repository, "tags": tags }))
+    }
+
+    async fn describe_untagged(&self, repository: &RepositoryName) -> anyhow::Result<()> {
+        let mut next = Some(format!("/api/v1/tags/{repository}?untagged=true"));
+        let mut all = UntaggedPage { repository: repository.to_string(), images: Vec::new() };
+        let progress = ProgressBar::start("read", Amount::Unknown("image"));
+        while let Some(path) = next {
+            let (page, after): (UntaggedPage, _) = self.node.get(&path).await?;
+            progress.add(page.images.len() as u64);
+            all.images.extend(page.images);
+            next = after;
+        }
+        if all.images.is_empty() {
+            return say_empty(&all, self.format.is_json(), format!("{repository} has no image without a tag"));
+        }
+        all.images.sort_by(|one, other| other.pushed.cmp(&one.pushed));
+        self.format.show(&all, |all| {
+            let mut table = table(["digest", "size", "pushed", "pulls", "last tag"]).optional(&["pulls"]);
+            for UntaggedImage { digest, bytes, pushed, last_tag, pulls } in &all.images {
+                let size = bytes.map_or("-".to_owned(), |bytes| ByteSize(bytes).to_string());
+                let last_tag = last_tag.clone().unwrap_or_default();
+                table.add_row([digest.to_string(), size, pushed.clone(), pulls.to_string(), last_tag]);
+            }
+            table.trim_fmt()
+        })
     }
 
     async fn describe(&self, repository: &RepositoryName, order: TagOrder) -> anyhow::Result<()> {

@@ -304,6 +304,11 @@ impl RetentionRules {
         Self { within: Some(paths), ..self }
     }
 
+    /// Whether a plan with these rules only looks at some paths.
+    pub(crate) fn is_within_paths(&self) -> bool {
+        self.within.is_some()
+    }
+
     /// The same rules, for a run that leaves some paths alone, and the tags that were imported after a time.
     pub(crate) fn except(mut self, paths: Paths, imports_until_ms: u64) -> Self {
         paths.iter().for_each(|path| self.except.insert(path));

@@ -66,16 +66,16 @@ fn explanation(report: &SpaceReport, paging: &Paging) -> Markup {
 }
 
 fn quotas(quotas: &[QuotaUse]) -> Markup {
-    let head = html! { th { "Quota" } th { "Used" } th { "Deleted images" } };
+    let head = html! { th { "Quota" } th { "Used" } th { "Allowance for deletions" } };
     let rows = html! { @for quota in quotas { tr {
         td.name { code { (quota.name()) } }
         td.wrap data-label="Used" {
             (quota)
             (ui::meter(&format!("Use of the quota for {}", quota.name()), quota.used_bytes, quota.limit_bytes))
         }
-        td.wrap data-label="Deleted images" {
+        td.wrap data-label="Allowance" {
             (quota.allowance())
-            (ui::meter(&format!("Deleted images of {}", quota.name()), quota.deleted_bytes, quota.limit_bytes))
+            (ui::meter(&format!("Use of the allowance of {}", quota.name()), quota.deleted_bytes, quota.limit_bytes))
         }
     } } };
     html! {

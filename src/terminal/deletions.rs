@@ -27,7 +27,8 @@ pub(crate) fn rest(plan: &RetentionPlan) -> String {
         table.add_row([&one.repository, &one.digest, &one.untagged_since, &one.due_at]);
     }
     let more = if plan.untagged_total > plan.untagged.len() as u64 { "\n… and more" } else { "" };
-    format!("\n\n{}{more}{pause}", table.trim_fmt())
+    let images = counted(plan.untagged_total, "image");
+    format!("\n\n{}{more}\n{images} without a tag would be deleted.{}{pause}", table.trim_fmt(), frees(plan))
 }
 
 /// The first part of a plan.
@@ -89,10 +90,21 @@ fn tags(plan: &RetentionPlan) -> String {
     }
     let more = if plan.total > plan.tags.len() as u64 { "\n… and more" } else { "" };
     let tags = counted(plan.total, "tag");
-    let frees = plan.frees.as_ref().map(|frees| format!(" {frees}")).unwrap_or_default();
+    // Otherwise, it follows the images without a tag.
+    let frees = if plan.untagged_total == 0 { frees(plan) } else { String::new() };
     let start =
         plan.deletes_from.as_ref().map_or_else(String::new, |from| format!(" Deletion begins at {}.", time(from)));
     format!("{}{more}\n{tags} would be deleted.{frees}{start}", table.trim_fmt())
+}
+
+/// What the whole plan frees.
+fn frees(plan: &RetentionPlan) -> String {
+    let Some(frees) = &plan.frees else { return String::new() };
+    if plan.total > 0 && plan.untagged_total > 0 {
+        format!("\nTags and images together: {frees}")
+    } else {
+        format!(" {frees}")
+    }
 }
 
 fn no_tags(plan: &RetentionPlan) -> String {

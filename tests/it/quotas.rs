@@ -78,6 +78,21 @@ fn a_shared_layer_counts_once_and_a_full_quota_says_when_there_will_be_room() ->
         ensure!(refused.contains("There will be room at 20") && refused.contains("if you delete 1.5 MiB"), "{refused}");
 
         client.delete("/v2/team/ci/manifests/build").await?.expect(&[202])?;
+        let listed = succeeds(cluster, &["tag", "list", "team/ci", "--untagged"]).await?;
+        ensure!(listed.contains(&last.digest) && listed.matches("sha256:").count() == 1, "{listed}");
+        let rest = client.get(&format!("/api/v1/tags/team/ci?untagged=true&after={}", last.digest)).await?;
+        ensure!(rest.expect(&[200])?.json()["images"] == serde_json::json!([]), "the next page repeats the image");
+
+        // An erasure also frees the deleted images, and a deletion frees no layer that another repository has.
+        let said = succeeds(cluster, &["repository", "delete", "team/ci", "--erase", "--dry-run"]).await?;
+        ensure!(said.contains("This frees 4.0 MiB on the disks"), "{said}");
+        let said = succeeds(cluster, &["repository", "delete", "team/service0", "--dry-run"]).await?;
+        ensure!(said.contains(" B on the disks") && !said.contains("MiB"), "{said}");
+        let rules = cluster.folder().join("rules.yaml");
+        std::fs::write(&rules, "{kind: retention, rules: [{repositories: team/ci, keep_newest: 5}]}")?;
+        let said = succeeds(cluster, &["retention", "plan", "-f", &rules.to_string_lossy()]).await?;
+        ensure!(said.contains("1 image without a tag would be deleted. This frees 1.0 MiB"), "{said}");
+
         let report = space(&client, "team/**").await?;
         for (part, wanted) in
             [("tagged_bytes", 2), ("untagged_bytes", 1), ("deleted_bytes", 3), ("unfinished_bytes", 0)]

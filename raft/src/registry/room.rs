@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use flotilla_storage::{Digest, Keyspace, StorageError};
 
-use super::Registry;
+use super::{Registry, digest_after};
 use crate::answer::ExpectedRoom;
 use crate::names::RepositoryName;
-use crate::records::{FormerManifest, LinkRecord, ManifestRecord};
+use crate::records::{BlobRecord, FormerManifest, LinkRecord, ManifestRecord};
 use crate::rules::{PUSH_MS, Quota, Rules};
 use crate::state_machine::keys;
 use crate::state_machine::quota_counts::{CountedDigest, Usage};
@@ -24,6 +24,8 @@ const FREED_MAX: usize = 200_000;
 pub struct FreedContent {
     /// Their sizes in bytes.
     sizes: HashMap<Digest, u64>,
+    /// How many repositories stop using each of them.
+    releases: HashMap<Digest, u64>,
     /// For the `repositories` of each quota: how many of them stop using each digest.
     holdings: BTreeMap<String, HashMap<Digest, u64>>,
 }
@@ -79,6 +81,9 @@ impl Registry {
         let scopes = HashSet::<&String>::from_iter(rules.quotas(repository).map(|quota| &quota.repositories));
         unused.truncate(FREED_MAX.saturating_sub(freed.sizes.len()));
         freed.sizes.extend(unused.iter().map(|(digest, size, _)| (*digest, *size)));
+        for (digest, _, _) in &unused {
+            *freed.releases.entry(*digest).or_default() += 1;
+        }
         for scope in scopes {
             let holdings = freed.holdings.entry(scope.clone()).or_default();
             for (digest, _, _) in unused.iter().filter(|(_, _, usage)| *usage == Some(Usage::InUse)) {
@@ -86,6 +91,33 @@ impl Registry {
             }
         }
         Ok(())
+    }
+
+    /// Everything that a repository holds, also for its history. Says nothing about quotas.
+    pub fn held_content(&self, repository: &RepositoryName) -> Result<FreedContent, StorageError> {
+        let mut held = FreedContent::default();
+        for space in [Keyspace::Link, Keyspace::Shelf, Keyspace::Manifest, Keyspace::Former] {
+            let prefix = keys::repository_prefix(space, repository);
+            for row in self.walk_rows(&prefix).take(FREED_MAX.saturating_sub(held.sizes.len())) {
+                let digest = digest_after(&row?.0, prefix.len(), "key of a digest in a repository")?;
+                held.sizes.insert(digest, self.content_size(&digest)?);
+                held.releases.insert(digest, 1);
+            }
+        }
+        Ok(held)
+    }
+
+    /// How much of the freed content other repositories still hold, in bytes.
+    pub fn shared_bytes(&self, freed: &FreedContent) -> Result<u64, StorageError> {
+        let mut bytes = 0_u64;
+        for (digest, releases) in &freed.releases {
+            if let Some(blob) = self.row::<BlobRecord>(&keys::blob(digest))?
+                && blob.holders.count > *releases
+            {
+                bytes = bytes.saturating_add(blob.size);
+            }
+        }
+        Ok(bytes)
     }
 
     /// What a deletion does for each quota that it concerns. `unused_ms` is when the history of the deleted content

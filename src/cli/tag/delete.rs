@@ -124,7 +124,9 @@ impl DeleteTags {
                 Some(tag) => say(format_args!(
                     "Within `history`, a rollback restores a tag with the image: `flotilla tag rollback {repository}:{tag}`"
                 )),
-                None => say("Within `history`, an administrator can restore it with `flotilla undo`."),
+                None => {
+                    say("Within `history`, you can restore it in the web UI, or an administrator with `flotilla undo`.")
+                }
             }
         }
         self.format.report(&json!({ "images": images }))?;

@@ -128,7 +128,8 @@ pub(crate) fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
     for quota in node.consensus.rules().all_quotas() {
         let below = if quota.folder().is_some() { "/any" } else { "" };
         let Ok(covered) = format!("{}{below}", quota.path()).parse() else { continue };
-        let used = node.consensus.registry().used_bytes(quota)?;
+        let content = node.consensus.registry().quota_content(quota)?;
+        let used = content.used_bytes(quota.bytes);
         // A cache is meant to be full: it evicts images by itself.
         if used > quota.bytes - quota.bytes / 10 && node.fetcher.check_push(&covered).is_ok() {
             let message = format!(
@@ -137,8 +138,13 @@ pub(crate) fn quotas(node: &Node) -> Result<Vec<Problem>, StorageError> {
                 ByteSize(used),
                 ByteSize(quota.bytes)
             );
+            let deletion = if content.set_aside_bytes < quota.bytes {
+                "Delete images"
+            } else {
+                "Its allowance for deleted images is full, so deleting makes no room until they expire. Erase a repository"
+            };
             let remedy = format!(
-                "See `flotilla repository space {}`. Delete images, or raise the limit in the document that `flotilla get \
+                "See `flotilla repository space {}`. {deletion}, or raise the limit in the document that `flotilla get \
                  retention` prints",
                 quota.path()
             );

@@ -73,8 +73,8 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
     let facts = html! {
         p {
             "This deletes " (ui::counted(images.len() as u64, "image", "images")) " of " code { (repository.name().as_str()) }
-            ", with all tags and platforms. Pulls fail afterwards, also by digest. What other images need stays. "
-            "So do signatures and reports, which you then find among the attachment tags and the images without a tag."
+            ", with all tags and platforms. Pulls fail afterwards, also by digest. Layers that other images use are kept. "
+            "Signatures and reports are kept, too: you find them under the attachment tags and the untagged images."
             @if wants_untagged && images.len() == IMAGES_MAX { " There may be more without a tag, so repeat this afterwards." }
             @if wants_untagged && images.len() > 1 { " To keep some of them, go back and select the others in the list." }
         }
@@ -84,7 +84,8 @@ pub(super) async fn plan(step: &ActionStep<'_>) -> Result<ActionPlan, HttpError>
     let condition = if has_quota { ", as long as the quota has room for these images" } else { "" };
     let undo = format!("You can undo this until {}{condition}.", step.kept_until(repository.name()));
     let field = joined(&digests);
-    let preview = deletions::preview(step.node, step.request, PlannedDeletion { tags: Vec::new(), digests }).await?;
+    let preview =
+        deletions::preview(step.node, step.request, PlannedDeletion { digests, ..PlannedDeletion::default() }).await?;
     let mut plan = ActionPlan::of_deletion(&facts, undo, preview);
     if wants_untagged {
         plan.conditions.push(("images", field));

@@ -117,7 +117,7 @@ pub(super) async fn plan(step: &ActionStep<'_>, action: RobotAction) -> Result<A
         }
         RobotAction::RenewToken => (
             "This creates a token, and shows it once.",
-            "This cannot be undone: a token that has been revoked never works again.",
+            "You can revoke the new token later. A token that has been revoked never works again.",
         ),
         RobotAction::RevokeToken => (
             "This revokes the older token of a robot. Programs that still use it can no longer log in. The newest token keeps working.",

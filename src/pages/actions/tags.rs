@@ -41,7 +41,7 @@ pub(super) async fn plan_deletion(step: &ActionStep<'_>) -> Result<ActionPlan, H
     let transitions = deletions(step, &repository).await?;
     change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
     let is_cache = step.node.fetcher.is_cached(repository.name())?;
-    let deletion = PlannedDeletion { tags: tags_of(&transitions), digests: Vec::new() };
+    let deletion = PlannedDeletion { tags: tags_of(&transitions), ..PlannedDeletion::default() };
     let preview = deletions::preview(step.node, step.request, deletion).await?;
     let frees_space = preview.frees.as_ref().is_some_and(|frees| frees.bytes > 0);
     let left = if is_cache || frees_space { Vec::new() } else { left_without_tag(&repository, &transitions).await? };

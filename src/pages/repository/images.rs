@@ -113,7 +113,7 @@ impl ImageFilter {
     }
 
     fn read_untagged(&self, examiner: &Examiner, repository: &Repository) -> Result<ImageRows, StorageError> {
-        let mut found = repository.untagged_manifests().take(UNTAGGED_MAX).collect::<Result<Vec<_>, _>>()?;
+        let mut found = repository.untagged_manifests(None).take(UNTAGGED_MAX).collect::<Result<Vec<_>, _>>()?;
         found.sort_by_key(|(_, pushed_ms)| Reverse(*pushed_ms));
         let page = self.paging.find(&found, |(_, pushed_ms)| Reverse(*pushed_ms));
         let mut rows = Vec::new();
@@ -280,7 +280,7 @@ impl ImagesTab<'_> {
                 td.number data-label="Pulls" {
                     (ui::number(image.pulls))
                     @if let Some(time) = &image.last_pulled {
-                        div.minor { small { @if image.pulls > 0 { "Last " } @else { "Requested " } (ui::ago_at(self.now_ms, time)) } }
+                        div.minor { small { @if image.pulls > 0 { "Pulled " } @else { "Requested " } (ui::ago_at(self.now_ms, time)) } }
                     }
                 }
             }

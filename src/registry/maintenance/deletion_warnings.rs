@@ -32,6 +32,9 @@ pub(crate) struct PlannedDeletion {
     pub(crate) tags: Vec<Tag>,
     #[cfg_attr(test, schema(value_type = Vec<String>))]
     pub(crate) digests: Vec<Digest>,
+    /// Whether the repository loses its history, too. This is in the query, which older nodes ignore.
+    #[serde(skip)]
+    pub(crate) erases: bool,
 }
 
 impl Maintenance {
@@ -56,7 +59,14 @@ impl Maintenance {
         };
         let maintenance = self.clone();
         blocking_in_turn(turn, move || {
-            let freed = maintenance.freed_by(&search.repository, &deletion.tags, &deletion.digests)?;
+            let mut freed = if deletion.erases {
+                maintenance.freed_by_erasure(&search.repository)?
+            } else {
+                maintenance.freed_by(&search.repository, &deletion.tags, &deletion.digests)?
+            };
+            if !may_audit {
+                freed.hide_sharing();
+            }
             search.add_all(&deletion)?;
             let mut warnings = Vec::new();
             let name = &search.repository;
@@ -101,7 +111,7 @@ struct DeletedInUse {
 }
 
 impl DeletionSearch {
-    fn add_all(&mut self, PlannedDeletion { tags, digests }: &PlannedDeletion) -> Result<(), StorageError> {
+    fn add_all(&mut self, PlannedDeletion { tags, digests, .. }: &PlannedDeletion) -> Result<(), StorageError> {
         let registry = self.registry.clone();
         let repository = self.repository.clone();
         for tag in tags {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytesize::ByteSize;
 use flotilla_raft::rules::{Quota, Rules};
-use flotilla_raft::{FreedContent, RepositoryName, Tag, WholeState as _};
+use flotilla_raft::{FreedContent, RepositoryName, Tag, Untagged, WholeState as _};
 use flotilla_storage::{Digest, StorageError};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,8 @@ const NAMED_QUOTAS_MAX: usize = 5;
 pub(crate) struct FreedSpace {
     /// The size of what its repositories no longer need, in bytes. Other repositories may still hold some of it.
     pub(crate) bytes: u64,
+    /// The part of `bytes` that other repositories hold; null without the permission `audit`.
+    pub(crate) shared_bytes: Option<u64>,
     /// When that leaves the disks at the earliest, in RFC 3339 format. A pull keeps an untagged image for longer.
     pub(crate) freed_at: String,
     /// The quotas that cover its repositories.
@@ -56,10 +58,10 @@ pub(super) struct Freeing {
     kept_ms: u64,
 }
 
-impl Freeing {
-    /// The size of all of it, in bytes.
-    pub(super) fn bytes(&self) -> u64 {
-        self.content.bytes()
+impl FreedSpace {
+    /// Leaves out what would reveal the content of other repositories.
+    pub(crate) fn hide_sharing(&mut self) {
+        self.shared_bytes = None;
     }
 }
 
@@ -93,22 +95,45 @@ impl Maintenance {
                 *lost_tags.entry(record.digest).or_insert(0) += 1;
             }
         }
-        let waits_for_rule = !lost_tags.is_empty();
+        let wait_ms = if lost_tags.is_empty() { 0 } else { rules.untagged_after_ms(repository).unwrap_or(0) };
         lost_tags.extend(digests.iter().map(|digest| (*digest, usize::MAX)));
-        self.add_unneeded(&rules, repository, lost_tags, &mut freeing)?;
-        if !waits_for_rule {
-            freeing.kept_ms = rules.history_in_ms(repository);
-        }
+        self.add_unneeded(&rules, repository, lost_tags, wait_ms, &mut freeing)?;
         self.freed_space(&rules, &freeing)
     }
 
-    /// Adds what a repository no longer needs once some images have lost tags, and a rule has deleted those without any.
-    /// `lost_tags` has the number of tags that each loses, or `usize::MAX` for all. Does blocking I/O.
-    pub(super) fn add_unneeded(
+    /// What erasing a repository with its history frees on the disks. Does blocking I/O.
+    pub(super) fn freed_by_erasure(&self, repository: &RepositoryName) -> Result<FreedSpace, StorageError> {
+        let content = self.consensus.registry().held_content(repository)?;
+        self.freed_space(&self.consensus.rules(), &Freeing { content, kept_ms: 0 })
+    }
+
+    /// Adds what rules free in a repository. `lost_tags` has the number of tags that each image loses. Does blocking I/O.
+    pub(super) fn add_expired(
+        &self,
+        rules: &Rules,
+        repository: &RepositoryName,
+        mut lost_tags: HashMap<Digest, usize>,
+        untagged: &[Untagged],
+        freeing: &mut Freeing,
+    ) -> Result<(), StorageError> {
+        let last_due_ms = untagged.iter().map(|one| one.due_ms).max().unwrap_or(0);
+        let mut wait_ms = last_due_ms.saturating_sub(self.consensus.agreed_now_ms());
+        if !lost_tags.is_empty() {
+            wait_ms = wait_ms.max(rules.untagged_after_ms(repository).unwrap_or(0));
+        }
+        lost_tags.extend(untagged.iter().map(|one| (one.digest, 0)));
+        self.add_unneeded(rules, repository, lost_tags, wait_ms, freeing)
+    }
+
+    /// Adds what a repository no longer needs once some images have lost tags, and those without any are deleted,
+    /// which happens after `wait_ms`. `lost_tags` has the number of tags that each loses, or `usize::MAX` for all. Does
+    /// blocking I/O.
+    fn add_unneeded(
         &self,
         rules: &Rules,
         repository: &RepositoryName,
         lost_tags: HashMap<Digest, usize>,
+        wait_ms: u64,
         freeing: &mut Freeing,
     ) -> Result<(), StorageError> {
         let registry = self.consensus.registry();
@@ -129,9 +154,7 @@ impl Maintenance {
             }
         }
         if !unneeded.is_empty() {
-            let kept_ms =
-                rules.untagged_after_ms(repository).unwrap_or(0).saturating_add(rules.history_in_ms(repository));
-            freeing.kept_ms = freeing.kept_ms.max(kept_ms);
+            freeing.kept_ms = freeing.kept_ms.max(wait_ms.saturating_add(rules.history_in_ms(repository)));
         }
         registry.add_freed(rules, repository, &unneeded, &mut freeing.content)
     }
@@ -148,7 +171,8 @@ impl Maintenance {
             later_at: (gain.later_bytes > 0).then(|| to_second(gain.later_ms.div_ceil(1000))),
         });
         let freed_at = to_second(freed_ms.div_ceil(1000));
-        Ok(FreedSpace { bytes: freeing.bytes(), freed_at, quotas: quotas.collect() })
+        let shared_bytes = Some(self.consensus.registry().shared_bytes(&freeing.content)?);
+        Ok(FreedSpace { bytes: freeing.content.bytes(), shared_bytes, freed_at, quotas: quotas.collect() })
     }
 }
 
@@ -158,7 +182,18 @@ impl fmt::Display for FreedSpace {
         if self.bytes == 0 {
             return write!(out, "This frees no space, because the images stay.");
         }
-        write!(out, "This frees up to {} on the disks, but not before {}.", ByteSize(self.bytes), self.freed_at)?;
+        let time = &self.freed_at;
+        match self.shared_bytes.map(|shared| self.bytes.saturating_sub(shared)) {
+            Some(0) => {
+                write!(out, "This frees nothing on the disks, because other repositories have the same content.")?
+            }
+            Some(bytes) => write!(out, "This frees {} on the disks, but not before {time}.", ByteSize(bytes))?,
+            None => write!(
+                out,
+                "This frees {} on the disks, less what other repositories share, but not before {time}.",
+                ByteSize(self.bytes)
+            )?,
+        }
         let mut gaining =
             Vec::from_iter(self.quotas.iter().filter(|quota| quota.at_once_bytes + quota.later_bytes > 0));
         if gaining.is_empty() && !self.quotas.is_empty() {
@@ -184,12 +219,13 @@ impl fmt::Display for FreedQuota {
         let reason = "because its allowance for deleted images is full";
         match &self.later_at {
             Some(time) if self.at_once_bytes == 0 => {
-                write!(out, "The quota for {name} gets no room now, {reason}. It gets {later} by {time}.")
+                write!(out, "In the quota for {name}, {later} only becomes free by {time}, {reason}.")
             }
-            Some(time) => {
-                write!(out, "The quota for {name} gets {at_once} at once, and {later} only by {time}, {reason}.")
-            }
-            None => write!(out, "The quota for {name} gets {at_once} at once."),
+            Some(time) => write!(
+                out,
+                "In the quota for {name}, {at_once} becomes free at once, and {later} only by {time}, {reason}."
+            ),
+            None => write!(out, "In the quota for {name}, {at_once} becomes free at once."),
         }
     }
 }

@@ -94,7 +94,7 @@ pub(crate) struct Expired {
     /// The first expired tags, up to the requested number.
     pub(crate) tags: Vec<ExpiredTag>,
     pub(crate) total: u64,
-    /// What deleting the expired tags frees.
+    /// What deleting the expired tags and the untagged images frees.
     pub(crate) freed: FreedSpace,
     /// The first images without a tag that a rule deletes now or later, up to the requested number.
     pub(crate) untagged: Vec<(RepositoryName, Untagged)>,
@@ -168,15 +168,22 @@ impl Maintenance {
                     }
                     Ok(())
                 })?;
-                maintenance.add_unneeded(planned, repository, manifests, &mut freeing)?;
-                let Some(kept) = kept else { return Ok(()) };
-                let untagged = maintenance.untagged(repository, planned, Some(kept), &in_use)?;
+                let untagged = match kept {
+                    Some(kept) => maintenance.untagged(repository, planned, Some(kept), &in_use)?,
+                    None => Vec::new(),
+                };
+                let measured = &untagged[..untagged.len().min(MEASURED_MAX)];
+                maintenance.add_expired(planned, repository, manifests, measured, &mut freeing)?;
                 expired.untagged_total += untagged.len() as u64;
                 let left = limit.saturating_sub(expired.untagged.len());
                 expired.untagged.extend(untagged.into_iter().take(left).map(|one| (repository.clone(), one)));
                 Ok(())
             })?;
             expired.freed = maintenance.freed_space(&in_force, &freeing)?;
+            // Owners can only ask about their paths.
+            if rules.is_within_paths() {
+                expired.freed.hide_sharing();
+            }
             Ok::<_, StorageError>(expired)
         });
         Ok(expired.await??)

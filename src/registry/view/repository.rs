@@ -117,19 +117,21 @@ impl Repository {
     }
 
     /// The manifests that have no tag and belong to no other image, each with the time of its push in milliseconds. Walks the
-    /// repository.
-    pub(crate) fn untagged_manifests(&self) -> impl Iterator<Item = Read<(Digest, u64)>> {
+    /// repository in the order of the digests, and leaves out those up to `after`.
+    pub(crate) fn untagged_manifests(&self, after: Option<Digest>) -> impl Iterator<Item = Read<(Digest, u64)>> {
         let untagged = |row: Read<(Digest, Option<ManifestRecord>)>| {
             let (digest, Some(record)) = row? else { return Ok(None) };
             Ok(self.registry.without_tag_since_ms(self.name(), &digest, &record)?.map(|_| (digest, record.time_ms)))
         };
-        self.registry.walk_manifests(self.name()).filter_map(move |row| untagged(row).transpose())
+        let manifests = self.registry.walk_manifests(self.name());
+        let later = manifests.skip_while(move |row| row.as_ref().is_ok_and(|(digest, _)| Some(*digest) <= after));
+        later.filter_map(move |row| untagged(row).transpose())
     }
 
     /// Up to `limit` [untagged manifests](Self::untagged_manifests) that are not blocked.
     pub(crate) fn untagged_images(&self, limit: usize) -> Read<Vec<Digest>> {
         let mut found = Vec::new();
-        for row in self.untagged_manifests() {
+        for row in self.untagged_manifests(None) {
             let (digest, _) = row?;
             if !self.images().has_blocked(digest)? {
                 found.push(digest);

@@ -242,14 +242,14 @@ fn the_way_in_which_an_image_was_fetched_outlasts_a_change_of_the_credentials() 
         }
 
         // Another registry has a public repository of the same name.
-        let private_digest = origin.client().manifest("closed", "v1").await?.header("docker-content-digest").to_owned();
+        let private_digest = sha256(&origin.client().manifest("closed", "v1").await?.body);
         let public = Cluster::start(Options { nodes: 1, ..Options::default() }).await?;
-        public.client().push("closed", "v1", &Image::random(&mut rand::rng(), &[2_000]), Way::Put).await?;
+        let other = Image::random(&mut rand::rng(), &[2_000]);
+        public.client().push("closed", "v1", &other, Way::Put).await?;
         root.apply(&super::settings(&public.node(0).url, "")).await?;
-        let other_digest = public.client().manifest("closed", "v1").await?.header("docker-content-digest").to_owned();
         let outcome = until_ok(SOON, "the other registry has answered", async || {
             let reply = root.manifest("hub/closed", "v1").await?.expect(&[200])?;
-            ensure!(reply.header("docker-content-digest") == other_digest, "the tag has not moved");
+            ensure!(sha256(&reply.body) == other.digest, "the tag has not moved");
             Ok(())
         });
         public.judged(outcome.await)?;

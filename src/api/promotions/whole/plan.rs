@@ -331,7 +331,7 @@ impl RepositoryPlan {
             }
         }
         self.warn("these tags replace older images in the target", &moved);
-        self.warn("the target has pushed or deleted these tags later, so they are left out", &kept);
+        self.warn("these tags are left out, because they have changed more recently in the target", &kept);
         self.warn(
             "the target keeps its own attachments under these tags; promote their images singly to merge both",
             &attached,
