@@ -21,7 +21,11 @@ async fn start(dir: &Path) -> Consensus {
 }
 
 async fn start_with(dir: &Path, levels: Levels) -> Result<Consensus, StartError> {
-    let options = Options {
+    start_with_options(options(dir, levels)).await
+}
+
+fn options(dir: &Path, levels: Levels) -> Options {
+    Options {
         data_dir: dir.to_path_buf(),
         min_free_bytes: 0,
         node_id: 7,
@@ -42,7 +46,10 @@ async fn start_with(dir: &Path, levels: Levels) -> Result<Consensus, StartError>
         upgrade_after: Some(Options::UPGRADE_AFTER),
         version: "test".into(),
         levels,
-    };
+    }
+}
+
+async fn start_with_options(options: Options) -> Result<Consensus, StartError> {
     // reqwest needs it even without TLS. Another test may have installed it.
     #[expect(deprecated, reason = "the registry uses ring, too")]
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -133,6 +140,24 @@ async fn an_upgrade_raises_the_level_and_an_older_release_refuses_to_start_then(
     // Whether the level is already in the stored rows or only in the log.
     let refused = start_with(dir.path(), Levels { lowest: 1, highest: FLOOR }).await.err();
     assert!(matches!(refused, Some(StartError::Storage(StorageError::Incompatible { .. }))), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_completes_no_upgrade_before_it_has_checked_the_reasons_to_wait() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let due = Options { upgrade_after: Some(Duration::ZERO), ..options(dir.path(), Levels::SUPPORTED) };
+    let node = start_with_options(due).await.expect("starts");
+    node.hold_upgrade("an upstream is down", false);
+    node.found(BTreeMap::from([(node.node_id(), node.record().clone())])).await.expect("founded");
+    ready(&node).await;
+    assert!(node.reaches_level(FLOOR).await);
+    node.upgrade_if_stable().await;
+    assert_eq!(node.level(), FLOOR, "it has only checked before it led");
+
+    node.hold_upgrade("an upstream is down", false);
+    node.upgrade_if_stable().await;
+    assert!(node.reaches_level(Levels::SUPPORTED.highest).await);
+    node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,6 +19,9 @@ const LEADER_CHECKED_EVERY: Duration = Duration::from_millis(100);
 /// The most Events that wait for the API server. Later ones are dropped.
 const PENDING_MAX: usize = 100;
 
+/// Why an upgrade waits until this node, as the leader, has seen the key in the webhooks.
+const KEY_MISSING: &str = "the admission webhooks lack their key: register them again with `flotilla policy webhooks`";
+
 /// Serves an installation until its node stops.
 pub(crate) struct Controller<Authority, Key> {
     pub(crate) installation: Installation,
@@ -36,6 +39,9 @@ pub(crate) struct Controller<Authority, Key> {
 impl<Authority: Fn() -> String, Key: Fn() -> Option<String>> Controller<Authority, Key> {
     /// Runs until the node stops.
     pub(crate) async fn run(self, task: Task) {
+        if self.has_webhooks && (self.webhook_key)().is_some() {
+            self.consensus.hold_upgrade(KEY_MISSING, true);
+        }
         // Until the API server has answered, no member counts as one without a pod.
         let mut watch = Watch::default();
         let mut replicas = usize::MAX;
@@ -94,8 +100,7 @@ impl<Authority: Fn() -> String, Key: Fn() -> Option<String>> Controller<Authorit
         if self.has_webhooks && (self.signs_webhooks || key.is_some()) {
             let authority = self.signs_webhooks.then_some(authority.as_str());
             let has_key = self.installation.complete_webhooks(authority, key.as_deref()).await?;
-            let reason = "the admission webhooks lack their key: register them again with `flotilla policy webhooks`";
-            self.consensus.hold_upgrade(reason, key.is_some() && !has_key);
+            self.consensus.hold_upgrade(KEY_MISSING, key.is_some() && !has_key);
         }
         Ok(self.installation.size().await?.map(|size| size.replicas))
     }

@@ -433,8 +433,9 @@ fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
 async fn start(node: web::Data<Node>, task: Task) {
     let Node { consensus, config, readiness, .. } = node.get_ref();
     // Completing it would end the pinning for webhooks that were registered without a key.
-    consensus
-        .hold_upgrade("the admission webhooks may have to be registered again", config.needs_webhook_key_by_hand());
+    if config.needs_webhook_key_by_hand() {
+        consensus.hold_upgrade("the admission webhooks may have to be registered again", true);
+    }
     founding::wait_while_held(consensus).await;
     consensus.recognised().await;
     founding::join_or_found(consensus, config, readiness, node.installation.as_ref()).await;

@@ -131,18 +131,23 @@ impl Consensus {
         let after = self.inner.options.upgrade_after;
         match self.next_level(after.unwrap_or_default())? {
             Err(reason) => Some(reason),
+            Ok(_) if after.is_some() && !self.is_leader() => {
+                Some("the leader completes it, or says in its own status what it waits for".into())
+            }
             Ok(_) if after.is_some() => Some(self.upgrade_hold().unwrap_or("it completes in a moment").into()),
             Ok(_) => Some("run `flotilla cluster upgrade` to complete it".into()),
         }
     }
 
     /// Keeps this node from completing an upgrade by itself, or ends that for one reason. An operator still can.
+    ///
+    /// Only the leader checks the reasons, so a follower always holds. Otherwise, it would complete the upgrade right after
+    /// its election, before its first check.
     pub fn hold_upgrade(&self, reason: &'static str, is_held: bool) {
-        let mut holds = self.inner.upgrade_holds.lock();
-        if is_held {
-            holds.insert(reason);
+        if is_held || !self.is_leader() {
+            self.inner.upgrade_holds.lock().insert(reason);
         } else {
-            holds.remove(reason);
+            self.inner.upgrade_holds.lock().remove(reason);
         }
     }
 
