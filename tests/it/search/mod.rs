@@ -6,7 +6,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use chaos_tests::client::{Client, Way};
+use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Node, Options};
 use chaos_tests::fixture::{on_own_cluster, report_running};
 use chaos_tests::image::{Image, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, descriptor, sha256};
@@ -15,7 +15,7 @@ use chaos_tests::signing::Key;
 use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
-use crate::fixture::{SOON, add, block_on, command, on_cluster_with};
+use crate::fixture::{SOON, add, block_on, command, on_cluster_with, want};
 use crate::second_site::{follow, on_sites};
 
 const SPRING: Finding<'_> = ["CVE-2022-22965", "CRITICAL", "spring-beans", "5.3.17", "5.3.18"];
@@ -282,6 +282,21 @@ fn a_replica_that_cannot_reach_its_primary_gives_no_all_clear() -> Result<()> {
         ensure!(!says(replica, "search CVE-2026-1234", &["this site is behind its primary"]).await?);
         Ok(())
     })
+}
+
+#[test]
+fn a_registry_that_is_being_restored_gives_no_all_clear() -> Result<()> {
+    block_on(on_own_cluster(one_node(), async |cluster| {
+        let client = cluster.client();
+        push_scanned(&client, "app:1", &scan(&[], "", 1)).await?;
+        ensure!(says(cluster, "search CVE-2026-1234", &["0 of 1 image has"]).await?);
+        let backup = json!({"branch": "x", "revision": 1});
+        let start =
+            json!({"backup": backup, "made_ms": 1, "key": sha256(b"key"), "is_forced": true, "is_rehearsal": false});
+        want(&client, Method::POST, "/api/v1/restore", &[], start.to_string(), &[200]).await?;
+        ensure!(!says(cluster, "search CVE-2026-1234", &["this registry is being restored"]).await?);
+        Ok(())
+    }))
 }
 
 #[test]

@@ -127,6 +127,9 @@ impl Candidates {
         if is_behind_primary(examiner)? {
             warnings.push("this site is behind its primary, so it may lack recent images and scans".to_owned());
         }
+        if examiner.registry().restore()?.is_running() {
+            warnings.push("this registry is being restored, so it may lack images and scans".to_owned());
+        }
         let mut candidates = Self { all: Vec::new(), warnings, tells_running, is_only_tagged, lacks_tags: false };
         images.retain(|used| used.repository.as_ref().map_or(path.is_empty(), |name| is_in_path(name, &path)));
         if !is_only_running || !view.client().may(Permission::Audit, None) {
