@@ -24,7 +24,7 @@ use crate::values::registry_host::registry_of;
 /// With --cve, --package, --severity or --base, searches these images instead, and says which could not be judged. That needs
 /// the permission `audit`; owners use `flotilla search`.
 ///
-/// The exit status is 3 if a cluster is missing from the result.
+/// The exit status is 3 if a cluster is missing from the result, or if a search has met images that are not indexed.
 ///
 /// Example: `flotilla running`
 #[derive(Debug, clap::Args)]

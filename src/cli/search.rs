@@ -122,7 +122,8 @@ pub(super) async fn running(query: &Query, question: &Question, cluster: Option<
     let found: Exposure =
         accepted(query.node.open(Method::GET, "/api/v1/running/search", fill).await?).await?.json().await?;
     query.show(&found, |found| in_words(found, question, UNKNOWN_MAX))?;
-    Ok(success_if_complete(found.warnings.is_empty()))
+    // Most clusters run some images without a scan. But one that is not indexed may have a scan with this very finding.
+    Ok(success_if_complete(found.warnings.is_empty() && found.gaps.not_indexed == 0))
 }
 
 fn in_words(found: &Exposure, question: &Question, unknown_max: usize) -> String {

@@ -160,16 +160,20 @@ fn a_full_index_drops_the_largest_images_and_says_so() -> Result<()> {
         report_running(&client, "prod", &[running("huge:1", &huge.digest)]).await?;
         says(cluster, "search spring --unknown", &wanted).await?;
 
+        let mut mediums = Vec::new();
         for number in 0..6 {
             let repository = format!("medium-{number}");
             let medium = push_scanned(&client, &format!("{repository}:1"), &scan(&[], "", 1)).await?;
             let packages = (0..300).map(|package| (format!("{number}-{package}"), "1.0".to_owned()));
             let subject = Subject { client: &client, repository: &repository, digest: &medium.digest };
             subject.attest(&Key::new()?, SBOM, &sbom(packages)).await?;
+            mediums.push(running(&format!("{repository}:1"), &medium.digest));
         }
-        says(cluster, "search spring --unknown", &["spring-beans 5.3.17", "medium-", "the index is full"])
-            .await
-            .map(drop)
+        says(cluster, "search spring --unknown", &["spring-beans 5.3.17", "medium-", "the index is full"]).await?;
+
+        report_running(&client, "prod", &mediums).await?;
+        ensure!(!says(cluster, "running --package spring", &["not indexed yet"]).await?, "it has given an all-clear");
+        Ok(())
     })
 }
 
