@@ -1,9 +1,10 @@
 //! The HTTP API for the sites that this one follows.
 
 use actix_web::{HttpRequest, HttpResponse, get, post, put, web};
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::{DocumentKind, DocumentName, level};
 use serde::{Deserialize, Serialize};
 
+use super::require_level;
 use crate::access::audit::{AuditOperation, AuditVerb};
 use crate::documents::access::Permission;
 use crate::http::error::{HttpError, blocking_http};
@@ -128,6 +129,8 @@ pub(super) async fn confirm_retention(
     node: web::Data<Node>,
     team: web::Path<String>,
 ) -> Result<HttpResponse, HttpError> {
+    // Until then, the paused document may not be the one that would take effect.
+    require_level(&node, level::ONE_WRITER).await?;
     let revision = node.second_sites.confirm_retention(&DocumentName::new(DocumentKind::Retention, &team)?).await?;
     node.consensus.wait_applied_everywhere(revision).await;
     Ok(HttpResponse::NoContent().finish())

@@ -2,7 +2,7 @@
 
 use flotilla_raft::names::SCANS;
 use flotilla_raft::second_site::FollowScope;
-use flotilla_raft::{DocumentName, Registry, Sharing};
+use flotilla_raft::{DocumentName, Registry, Sharing, level};
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Algorithm, Digest};
 
@@ -84,7 +84,12 @@ impl Merge<'_> {
                 if own.is_some() && Bug::KeepOwnRetention.is_planted() {
                     return Ok(None);
                 }
-                Some(retention_copy::copy(text, own.as_deref(), is_newer, self.followed))
+                let copy = retention_copy::copy(text, own.as_deref(), is_newer, self.followed);
+                if self.level < level::ONE_WRITER {
+                    Some(retention_copy::before_upgrade(copy, own.as_deref()))
+                } else {
+                    Some(copy)
+                }
             }
             (_, _, DocumentContent::Retention(_)) if !origin.is_backup() => Some(self.own_retention(name, text)?),
             _ => return Ok(Some(document)),

@@ -295,7 +295,7 @@ impl CopyRound<'_> {
         }
 
         let mut paused = retention.pause_own(|name| listed.digests.contains_key(name) || deleted.contains(name))?;
-        paused.extend(retention.pause_instead(&mut deleted)?);
+        paused.extend(retention.pause_instead(&mut deleted, self.here.level)?);
         self.put(paused, &listed).await?;
 
         // Accounts are deleted first, to make room. Blocks are deleted last, because a block may have been replaced by

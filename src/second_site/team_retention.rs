@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_raft::{DocumentKind, DocumentName};
+use flotilla_raft::{DocumentKind, DocumentName, level};
 
 use super::offer::Offer;
 use crate::documents::retention::RetentionRules;
-use crate::documents::retention_copy::CopyReach;
+use crate::documents::retention_copy::{self, CopyReach};
 use crate::documents::{Document, parse_stored};
 
 /// The retention documents of the teams at this site.
@@ -69,14 +69,22 @@ impl TeamRetention {
     }
 
     /// Takes those documents out of `deleted` without which the default rules might delete this site's own images. Returns
-    /// what replaces them: versions without rules, which keep their teams paused.
-    pub(super) fn pause_instead(&self, deleted: &mut BTreeSet<DocumentName>) -> anyhow::Result<Vec<Document>> {
+    /// what replaces them: versions without rules, which keep their teams paused. Release 0.17 would still apply the
+    /// default rules, so this site's own stay until the upgrade is complete.
+    pub(super) fn pause_instead(
+        &self,
+        deleted: &mut BTreeSet<DocumentName>,
+        state_level: u32,
+    ) -> anyhow::Result<Vec<Document>> {
         let mut paused = Vec::new();
         for (name, text) in &self.protecting {
-            let empty =
-                CopyReach::Unconfirmed.added_to(&format!("kind: retention\nname: \"{}\"\nrules: []", name.name()));
-            if deleted.remove(name) && text.trim() != empty.trim() {
-                paused.extend(parse_stored(&empty)?);
+            let replacement = if state_level < level::ONE_WRITER && !retention_copy::is_followed(text) {
+                CopyReach::Unconfirmed.added_to(text)
+            } else {
+                CopyReach::Unconfirmed.added_to(&format!("kind: retention\nname: \"{}\"\nrules: []", name.name()))
+            };
+            if deleted.remove(name) && text.trim() != replacement.trim() {
+                paused.extend(parse_stored(&replacement)?);
             }
         }
         Ok(paused)

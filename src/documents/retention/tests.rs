@@ -45,6 +45,28 @@ fn retention_pauses_for_a_team_whose_copy_reaches_further_or_has_replaced_other_
 }
 
 #[test]
+fn until_the_upgrade_is_complete_own_rules_are_paused_instead_of_replaced() {
+    use flotilla_raft::second_site::FollowScope;
+
+    use crate::documents::retention_copy::{CopyReach, bare, before_upgrade, copy};
+
+    let own = "{kind: retention, name: pay, rules: [{repositories: 'pay/**', keep_newest: 9}]}";
+    let theirs = &own.replace('9', "1");
+    let [all, one] = ["pay/**", "pay/app"].map(|pattern| FollowScope(vec![pattern.to_owned()]));
+    let stored = |own: &str, is_outdated: bool, scope: &FollowScope| {
+        before_upgrade(copy(theirs, Some(own), is_outdated, scope), Some(own))
+    };
+
+    let paused = stored(own, false, &all);
+    assert_eq!(CopyReach::in_text(&paused), Some(CopyReach::Unconfirmed));
+    assert_eq!(bare(&paused), bare(own));
+    assert_eq!(stored(&paused, true, &all), paused, "a later round replaces nothing");
+    assert_eq!(stored(own, true, &one), paused, "it also keeps images that are not replicated");
+    assert_eq!(stored(own, true, &all), copy(theirs, None, false, &all));
+    assert_eq!(stored(&copy(own, None, false, &one), true, &one), copy(theirs, None, false, &one));
+}
+
+#[test]
 fn whatever_any_rule_keeps_stays() {
     let rules = rules(
         "- {repositories: 'ci/**', keep_newest: 20, keep_tags: ['v*']}

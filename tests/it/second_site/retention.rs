@@ -234,3 +234,32 @@ fn a_document_that_is_deleted_while_the_replica_is_being_upgraded_is_deleted_the
         document_when(&b.client(), "retention/pay", 404).await.map(drop)
     })
 }
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn a_replica_that_goes_back_to_the_previous_release_still_has_its_own_rules() -> Result<()> {
+    on_former_sites(async |a, b| {
+        a.client().apply(&[TEAMS, &retention("pay", 1)].join("\n---\n")).await?;
+        follow(b, a, "repositories: [pay/prod/**]\naccounts: true").await?;
+        has_rule(b, "pay", 1).await?;
+        b.client().apply(&retention("pay", 9)).await?;
+        b.client().apply("{kind: retention, rules: [{repositories: '**', keep_newest: 1}]}").await?;
+        for tag in ["v1", "v2"] {
+            push_small(b, "pay/local", tag).await?;
+        }
+
+        b.node(0).stop().await?;
+        b.node(0).set_program(&binary()?);
+        b.node(0).restart()?;
+        b.wait_ready(SOON).await?;
+        status_says(b, PAUSED).await?;
+
+        b.node(0).stop().await?;
+        b.node(0).set_program(&tools::previous_release()?);
+        b.node(0).restart()?;
+        b.wait_ready(SOON).await?;
+        b.client().post("/api/v1/retention/run").await?.expect(&[200])?;
+        ensure!(tags_of(&b.client(), "pay/local").await? == ["v1", "v2"]);
+        Ok(())
+    })
+}
