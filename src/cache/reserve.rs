@@ -137,7 +137,7 @@ impl Fetcher {
         for image in images {
             let room = self.disk_room().await?;
             waiting.retain(|request| !room.leaves(request.bytes, RESERVED));
-            if room.leaves(wanted, percent) {
+            if room.leaves(wanted, percent) || !self.0.maintenance.may_collect_evicted()? {
                 break;
             }
             if self.may_evict(&image, memory, &mut failing).await? && self.evict(image).await {

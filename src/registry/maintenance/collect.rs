@@ -81,9 +81,14 @@ impl Maintenance {
         Ok(CollectionRun { collected, revision, untagged_error })
     }
 
+    /// Whether an eviction frees disk space now. No file is deleted during a restore, or after a jump of the time.
+    pub(crate) fn may_collect_evicted(&self) -> Result<bool, StorageError> {
+        self.may_continue(RunBy::Leader)
+    }
+
     /// Deletes the files of evicted images now, and waits until this node has done so.
     pub(crate) async fn collect_evicted(&self) -> Result<(), CollectError> {
-        if !self.may_continue(RunBy::Leader)? {
+        if !self.may_collect_evicted()? {
             return Ok(());
         }
         let (_, revision) = self.collect_due(RunBy::Leader).await?;

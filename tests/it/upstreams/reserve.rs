@@ -1,13 +1,14 @@
 //! A cache without a quota makes room before pushes would fail.
 
 use anyhow::{Result, ensure};
-use chaos_tests::client::{Client, Way};
+use chaos_tests::client::{Client, Method, Way};
 use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::image::{Image, sha256};
 use chaos_tests::wait::until_ok;
+use serde_json::json;
 
 use super::{pull, settings};
-use crate::fixture::{SOON, has_file, push_index_of, tags_in};
+use crate::fixture::{SOON, has_file, push_index_of, tags_in, want};
 use crate::stand_in::{on_registries, on_registries_with, status};
 
 /// Four images of this size fill 80 % of the limit.
@@ -51,6 +52,27 @@ fn pushes_displace_what_the_upstream_still_has_unless_it_is_down() -> Result<()>
         let left = cached_tags(&client).await?;
         ensure!(left.contains(&"v0".to_owned()) && !left.contains(&"v1".to_owned()), "{left:?}");
         pull(&client, "hub/app", &images[0]).await
+    })
+}
+
+#[test]
+fn nothing_is_evicted_while_a_restore_keeps_the_files_from_being_deleted() -> Result<()> {
+    let options = Options { nodes: 1, ..Options::with_args(["--storage-limit", "5MB"]) };
+    on_registries_with(options, async |origin, proxy, cluster| {
+        let client = cluster.client();
+        client.apply(&settings(&proxy.url, "")).await?;
+        fill(origin, cluster).await?;
+        let backup = json!({"branch": "x", "revision": 1});
+        let start =
+            json!({"backup": backup, "made_ms": 1, "key": sha256(b"key"), "is_forced": true, "is_rehearsal": false});
+        want(&client, Method::POST, "/api/v1/restore", &[], start.to_string(), &[200]).await?;
+
+        let own = Image::random(&mut rand::rng(), &[2 * IMAGE_BYTES]);
+        ensure!(client.push("own", "v1", &own, Way::Put).await.is_err(), "there was no room");
+        ensure!(cached_tags(&client).await? == ["v0", "v1", "v2", "v3"], "images were evicted in vain");
+
+        client.delete("/api/v1/restore").await?.expect(&[204])?;
+        until_ok(SOON, "there is room", async || Ok(client.push("own", "v1", &own, Way::Put).await?)).await.map(drop)
     })
 }
 
