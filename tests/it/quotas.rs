@@ -208,6 +208,35 @@ fn a_copy_fits_where_its_original_does_and_leaves_the_changes_of_the_target_alon
 }
 
 #[test]
+fn a_repeated_copy_brings_back_what_only_retention_has_deleted_in_the_target() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        client.apply("{kind: settings, garbage_grace: 1s}").await?;
+        client.apply("{kind: retention, rules: [{repositories: 'new/**', keep_newest: 1}]}").await?;
+        let [old, good, bad] = [(); 3].map(|()| Image::random(&mut rand::rng(), &[100]));
+        for (tag, image) in [("v1", &old), ("live", &good), ("live", &bad)] {
+            client.push("old/app", tag, image, Way::Put).await?;
+        }
+        succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
+        succeeds(cluster, &["retention", "run"]).await?;
+        ensure!(tags_of(&client, "new/app").await? == ["live"]);
+        // Asking for the manifest would count as a pull, and keep it.
+        until_ok(SOON, "the untagged image is deleted", async || {
+            let said = succeeds(cluster, &["gc", "run"]).await?;
+            ensure!(said.contains("untagged manifest"), "{said}");
+            Ok(())
+        })
+        .await?;
+
+        succeeds(cluster, &["tag", "rollback", "old/app:live"]).await?;
+        succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
+        ensure!(tags_of(&client, "new/app").await? == ["live", "v1"]);
+        ensure!(client.manifest("new/app", "live").await?.body == good.manifest);
+        Ok(())
+    })
+}
+
+#[test]
 #[ignore = "needs an earlier release"]
 fn a_cluster_of_the_previous_release_gets_the_lower_figures_after_its_upgrade() -> Result<()> {
     let new = binary()?;

@@ -2,7 +2,7 @@
 //! The name of a deleted repository may be in use again, by people who have nothing to do with the earlier images.
 
 use flotilla_raft::restore::BackupId;
-use flotilla_raft::{FormerManifest, ManifestRecord, Tag, TagVersion};
+use flotilla_raft::{Actor, FormerManifest, ManifestRecord, Tag, TagVersion, actor};
 use flotilla_storage::Digest;
 use uuid::Uuid;
 
@@ -76,6 +76,13 @@ impl Repository {
     /// A deleted manifest that is kept for history, unless the whole repository was deleted since.
     pub(crate) fn former_manifest(&self, digest: &Digest) -> Read<Option<FormerManifest>> {
         self.registry.readable_former(self.name(), digest)
+    }
+
+    /// Whether the retention rules made the changes of a revision, as far as the history still says so.
+    pub(crate) fn is_change_by_retention(&self, revision: u64) -> Read<bool> {
+        let changes = self.registry.changes_at(revision)?;
+        let change = changes.iter().find(|change| change.repository == *self.name());
+        Ok(change.is_some_and(|change| matches!(Actor::parse(actor::original(&change.actor)), Actor::Retention)))
     }
 
     /// Whether the history has the deletion of a manifest, or that of a tag which has pointed at it. A manifest

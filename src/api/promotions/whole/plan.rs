@@ -226,10 +226,15 @@ impl RepositoryPlan {
         }
     }
 
-    /// Whether the target has deleted a manifest, or one below it, after the source got it.
+    /// Whether the target has deleted a manifest, or one below it, after the source got it. Deletions by retention do not
+    /// count, because it could not know what has been tagged or pulled in the source since the last copy.
     fn has_deleted(&self, digest: Digest, record: &ManifestRecord) -> Result<bool, StorageError> {
-        for part in self.route.source.images().digests(digest)? {
-            if self.route.target.former_manifest(&part)?.is_some_and(|former| former.deleted_at > record.revision) {
+        let RepositoryRoute { source, target } = &self.route;
+        for part in source.images().digests(digest)? {
+            if let Some(former) = target.former_manifest(&part)?
+                && former.deleted_at > record.revision
+                && !target.is_change_by_retention(former.deleted_at)?
+            {
                 return Ok(true);
             }
         }
@@ -309,7 +314,10 @@ impl RepositoryPlan {
         for (tag, record) in tags {
             let Some(present) = target.tag(&tag)? else {
                 let last_change = target.tag_history(&tag, None, 1)?.pop();
-                if last_change.is_some_and(|(revision, _)| revision > record.revision.max(deleted_at)) {
+                if let Some((revision, _)) = last_change
+                    && revision > record.revision.max(deleted_at)
+                    && !target.is_change_by_retention(revision)?
+                {
                     kept.push(tag.to_string());
                 } else {
                     self.tags.push(tag);
