@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Way};
-use chaos_tests::cluster::{Options, binary};
+use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{Image, random_bytes};
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
@@ -126,6 +126,27 @@ fn retention_makes_room_at_once_and_a_promotion_that_does_not_fit_leaves_nothing
         succeeds(cluster, &["retention", "run", "--yes"]).await?;
         succeeds(cluster, &["promote", "other/big:v1", "ci/big"]).await?;
         has_mebibytes(&used(&client).await?, 3)
+    })
+}
+
+#[test]
+fn what_a_rule_for_some_tags_has_untagged_does_not_fill_the_quota_after_a_restore() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        let rules = "rules: [{repositories: 'team/**', tags: 'pr-*', keep_newest: 1}]";
+        client.apply(&format!("kind: retention\n{rules}\nquotas: [{{path: team, limit: 2.5MiB}}]")).await?;
+        for tag in ["pr-1", "pr-2", "pr-3"] {
+            client.push("team/app", tag, &image_of(1), Way::Put).await?;
+            succeeds(cluster, &["retention", "run"]).await?;
+        }
+        let backup = cluster.folder().join("backup").to_string_lossy().into_owned();
+        succeeds(cluster, &["export", "--everything", &backup]).await?;
+
+        let restored = Cluster::start(single()).await?;
+        succeeds(&restored, &["import", "--everything", &backup]).await?;
+        has_mebibytes(&used(&restored.client()).await?, 1)?;
+        restored.client().push("team/app", "pr-4", &image_of(1), Way::Put).await?;
+        Ok(())
     })
 }
 

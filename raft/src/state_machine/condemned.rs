@@ -49,8 +49,9 @@ pub(super) fn forget(
     Ok(())
 }
 
-/// A manifest without a last tag is condemned with its indexes, and stays so when they are deleted. Otherwise it may be
-/// part of a push that is not complete, unless it comes from a backup or another site, which do not know last tags.
+/// A manifest without a last tag is condemned with its indexes, and stays so when they are deleted. So is one from a
+/// backup or another site, whichever tags the rules select: these do not know last tags, and what fitted into the quota
+/// there must fit here. Any other may be part of a push that is not complete.
 fn is_condemned(
     state: &State<'_>,
     repository: &RepositoryName,
@@ -65,7 +66,9 @@ fn is_condemned(
     let is_covered = state.rules().untagged_due_ms(repository, 0, last_tag.as_ref()).is_some();
     let is_candidate = match last_tag {
         Some(_) => is_covered,
-        None => is_in_index || (is_covered && (is_marked || is_not_being_pushed(state, repository, digest)?)),
+        None if is_in_index || is_marked => true,
+        None if state.is_pending(repository)? || read_only::is_copy(state, repository)? => true,
+        None => is_covered && is_not_being_pushed(state, repository, digest)?,
     };
     if !is_candidate || state.is_tagged(repository, digest)? || state.exists(&keys::fetched(repository, digest))? {
         return Ok(false);
@@ -75,9 +78,7 @@ fn is_condemned(
 
 fn is_not_being_pushed(state: &State<'_>, repository: &RepositoryName, digest: &Digest) -> Result<bool, StorageError> {
     let Some(record) = state.get::<ManifestRecord>(&keys::manifest(repository, digest))? else { return Ok(false) };
-    Ok(record.time_ms.saturating_add(PUSH_MS) <= state.time_ms()
-        || state.is_pending(repository)?
-        || read_only::is_copy(state, repository)?)
+    Ok(record.time_ms.saturating_add(PUSH_MS) <= state.time_ms())
 }
 
 fn are_indexes_condemned(state: &State<'_>, repository: &RepositoryName, child: &Digest) -> Result<bool, StorageError> {
