@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::{Client, Method, Way};
-use chaos_tests::cluster::{Options, binary};
+use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{Image, random_bytes};
 use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
@@ -145,6 +145,27 @@ fn retention_makes_room_at_once_and_a_promotion_that_does_not_fit_leaves_nothing
 }
 
 #[test]
+fn what_a_rule_for_some_tags_has_untagged_does_not_fill_the_quota_after_a_restore() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        let rules = "rules: [{repositories: 'team/**', tags: 'pr-*', keep_newest: 1}]";
+        client.apply(&format!("kind: retention\n{rules}\nquotas: [{{path: team, limit: 2.5MiB}}]")).await?;
+        for tag in ["pr-1", "pr-2", "pr-3"] {
+            client.push("team/app", tag, &image_of(1), Way::Put).await?;
+            succeeds(cluster, &["retention", "run"]).await?;
+        }
+        let backup = cluster.folder().join("backup").to_string_lossy().into_owned();
+        succeeds(cluster, &["export", "--everything", &backup]).await?;
+
+        let restored = Cluster::start(single()).await?;
+        succeeds(&restored, &["import", "--everything", &backup]).await?;
+        has_mebibytes(&used(&restored.client()).await?, 1)?;
+        restored.client().push("team/app", "pr-4", &image_of(1), Way::Put).await?;
+        Ok(())
+    })
+}
+
+#[test]
 fn a_copied_path_keeps_what_retention_goes_by() -> Result<()> {
     on_cluster_with(single(), async |cluster| {
         let client = cluster.client();
@@ -218,6 +239,35 @@ fn a_copy_fits_where_its_original_does_and_leaves_the_changes_of_the_target_alon
         client.delete("/api/v1/repositories/new/app").await?.expect(&[200])?;
         succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
         ensure!(tags_of(&client, "new/app").await? == tags_of(&client, "old/app").await?);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_repeated_copy_brings_back_what_only_retention_has_deleted_in_the_target() -> Result<()> {
+    on_cluster_with(single(), async |cluster| {
+        let client = cluster.client();
+        client.apply("{kind: settings, garbage_grace: 1s}").await?;
+        client.apply("{kind: retention, rules: [{repositories: 'new/**', keep_newest: 1}]}").await?;
+        let [old, good, bad] = [(); 3].map(|()| Image::random(&mut rand::rng(), &[100]));
+        for (tag, image) in [("v1", &old), ("live", &good), ("live", &bad)] {
+            client.push("old/app", tag, image, Way::Put).await?;
+        }
+        succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
+        succeeds(cluster, &["retention", "run"]).await?;
+        ensure!(tags_of(&client, "new/app").await? == ["live"]);
+        // Asking for the manifest would count as a pull, and keep it.
+        until_ok(SOON, "the untagged image is deleted", async || {
+            let said = succeeds(cluster, &["gc", "run"]).await?;
+            ensure!(said.contains("untagged manifest"), "{said}");
+            Ok(())
+        })
+        .await?;
+
+        succeeds(cluster, &["tag", "rollback", "old/app:live"]).await?;
+        succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
+        ensure!(tags_of(&client, "new/app").await? == ["live", "v1"]);
+        ensure!(client.manifest("new/app", "live").await?.body == good.manifest);
         Ok(())
     })
 }
