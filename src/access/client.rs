@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_raft::second_site::FollowScope;
-use flotilla_raft::{Actor, RepositoryName};
+use flotilla_raft::{Actor, RepositoryName, WholeState as _};
 
 use super::Access;
 use super::accounts::{Accounts, Identity, Reason};

@@ -110,9 +110,10 @@ fn without_the_chart_running_images_are_kept_if_the_node_may_list_them() -> Resu
         let client = cluster.client();
         let views = Views::of(cluster);
         client.apply(&settings(&proxy.url, "registry_names: [reg.example]\n")).await?;
+        // A cache evicts images even without a quota.
+        views.show(cluster, "running_images_unknown", "may not list deployments").await?;
         let retention = "{kind: retention, rules: [{repositories: app, keep_newest: 1}], quotas: [{repositories: 'hub/**', limit: 1MB}]}";
         client.apply(retention).await?;
-        views.show(cluster, "running_images_unknown", "may not list deployments").await?;
         for tag in ["old", "runs"] {
             push_small(cluster, "app", tag).await?;
         }

@@ -58,6 +58,13 @@ pub(super) struct Freeing {
     kept_ms: u64,
 }
 
+impl Freeing {
+    /// The size of all of it, in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.content.bytes()
+    }
+}
+
 impl FreedSpace {
     /// Leaves out what would reveal the content of other repositories.
     pub(crate) fn hide_sharing(&mut self) {
@@ -128,7 +135,7 @@ impl Maintenance {
     /// Adds what a repository no longer needs once some images have lost tags, and those without any are deleted,
     /// which happens after `wait_ms`. `lost_tags` has the number of tags that each loses, or `usize::MAX` for all. Does
     /// blocking I/O.
-    fn add_unneeded(
+    pub(super) fn add_unneeded(
         &self,
         rules: &Rules,
         repository: &RepositoryName,
@@ -172,7 +179,7 @@ impl Maintenance {
         });
         let freed_at = to_second(freed_ms.div_ceil(1000));
         let shared_bytes = Some(self.consensus.registry().shared_bytes(&freeing.content)?);
-        Ok(FreedSpace { bytes: freeing.content.bytes(), shared_bytes, freed_at, quotas: quotas.collect() })
+        Ok(FreedSpace { bytes: freeing.bytes(), shared_bytes, freed_at, quotas: quotas.collect() })
     }
 }
 

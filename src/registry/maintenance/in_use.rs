@@ -431,10 +431,12 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Whether there are retention rules, or quotas that a cache may reach.
+    /// Whether there are retention rules, quotas or caches.
     fn deletes_images(&self) -> bool {
         let rules = self.consensus.rules();
-        rules.collects_untagged() || !rules.all_quotas().is_empty()
+        let settings = self.documents().settings(self.consensus.registry());
+        let has_caches = settings.is_ok_and(|settings| !settings.upstreams.is_empty());
+        rules.collects_untagged() || !rules.all_quotas().is_empty() || has_caches
     }
 }
 

@@ -82,7 +82,7 @@ impl Maintenance {
             let is_followed = registry.follow_of(&repository)?.is_some();
             let images = manifests.len() as u64;
             let mut freeing = Freeing::default();
-            self.add_unneeded(&rules, &repository, manifests, &mut freeing)?;
+            self.add_unneeded(&rules, &repository, manifests, 0, &mut freeing)?;
             search.repositories.push(UntaggedCount {
                 images,
                 bytes: freeing.bytes(),

@@ -146,7 +146,7 @@ impl Branch {
         if let Some(ExportSummary { id, .. }) = forgotten.filter(|export| !ancestors.contains(&export.id)) {
             console.warn(&format!(
                 "warning: this cluster has gone back in time: it lacks changes that its export of revision {} has. Those exports \
-                 stay, and `flotilla import --restore --branch={} {}` brings their images back",
+                 stay, and `flotilla import --branch={} {}` brings their images back",
                 id.revision,
                 id.branch,
                 archive.argument()
