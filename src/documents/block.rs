@@ -165,6 +165,17 @@ impl Block {
         before != (self.digests.len(), self.former_tags().count())
     }
 
+    /// As [`Self::widen`], and stops its tag whatever that names if either block does. Returns whether it has changed.
+    pub(super) fn unite(&mut self, other: &Self) -> bool {
+        let stopped_any = self.stops_any_digest();
+        let stops_any = stopped_any || (self.image == other.image && other.stops_any_digest());
+        let is_wider = self.widen(other);
+        if stops_any && !self.digests.is_empty() {
+            self.unresolved = Some(true);
+        }
+        is_wider || stops_any != stopped_any
+    }
+
     /// Adds as many former tags as fit. Returns the others.
     pub(crate) fn add_former_tags(&mut self, tags: impl IntoIterator<Item = FormerTag>) -> Vec<FormerTag> {
         let line_bytes = |tag: &FormerTag| tag.to_string().len() + "- \"\"\n".len();

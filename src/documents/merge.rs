@@ -138,7 +138,7 @@ impl Merge<'_> {
         if origin.is_backup() && !own.can_take(new) {
             return self.block_under_another_name(new, text, origin, warnings);
         }
-        let is_wider = own.widen(new);
+        let is_wider = own.unite(new);
         warnings.extend(no_room_warning(&own.add_former_tags(new.former_tags().cloned())));
         Ok(if is_wider { own.text() } else { stored })
     }

@@ -100,6 +100,36 @@ fn transactions_stay_atomic_and_an_erased_repository_stays_in_the_history() -> R
 }
 
 #[test]
+fn a_tag_that_either_site_stops_whatever_it_names_stays_stopped() -> Result<()> {
+    on_sites(async |primary, replica| {
+        let digest = sha256(b"bad");
+        let resolved = format!("digests: ['{digest}']");
+        let unresolved = format!("{resolved}, unresolved: true");
+        let cases = [
+            ("a", unresolved.as_str(), resolved.as_str()),
+            ("b", "digests: []", resolved.as_str()),
+            ("c", resolved.as_str(), "digests: []"),
+        ];
+        for (name, at_primary, at_replica) in cases {
+            for (site, fields) in [(primary, at_primary), (replica, at_replica)] {
+                let block =
+                    format!("{{kind: block, name: {name}, image: 'hub.example/{name}:1', reason: x, {fields}}}");
+                site.client().apply(&block).await?;
+            }
+        }
+        follow(replica, primary, "").await?;
+        until_ok(SOON, "the blocks are united", async || {
+            for (name, ..) in cases {
+                let text = succeeds(replica, &["get", &format!("block/{name}")]).await?;
+                ensure!(text.contains(&digest) && text.contains("unresolved: true"), "{text}");
+            }
+            Ok(())
+        })
+        .await
+    })
+}
+
+#[test]
 fn a_block_overtakes_a_large_image_whose_tag_waits_for_it() -> Result<()> {
     on_sites(async |source, follower| {
         let there = source.client();
