@@ -8,7 +8,7 @@ use flotilla_raft::{CacheNotes, RepositoryName, Sighting, UpstreamVisibility};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::console::Console;
-use super::layout::{BLOB, CACHE_NOTES, Descriptor, Destination, FETCHED, INDEX, Index};
+use super::layout::{BLOB, CACHE_NOTES, Descriptor, Destination, FETCHED, INDEX, Index, PRIVATE_NOTES};
 use super::store::Archive;
 use crate::api::cache_notes::{CacheNotesPage, NOTES_MAX};
 use crate::client::api::{self, Failure, Node};
@@ -31,7 +31,9 @@ pub(super) async fn export(
     if notes.count() == 0 {
         return Ok(None);
     }
-    let mut entry = archive.put_entry(BLOB, serde_json::to_vec(&notes)?.into()).await?;
+    let has_private = notes.visibilities.values().any(|visibility| !visibility.is_public);
+    let media_type = if has_private { PRIVATE_NOTES } else { BLOB };
+    let mut entry = archive.put_entry(media_type, serde_json::to_vec(&notes)?.into()).await?;
     entry.annotations.insert(CACHE_NOTES.to_owned(), "true".to_owned());
     Ok(Some(entry))
 }

@@ -95,7 +95,10 @@ pub(super) const DOCUMENTS: &str = "application/yaml";
 /// The media type of the blocks of an archive's images. Releases that would serve these images refuse to import it.
 pub(super) const BLOCKS: &str = "application/vnd.flotilla.blocks+yaml";
 
-/// The media type of the cache's notes, and of the blobs of images that the archive only lists.
+/// The media type of the cache's notes if a repository is private. Releases that would publish its images refuse to import it.
+pub(super) const PRIVATE_NOTES: &str = "application/vnd.flotilla.private-cache-notes+json";
+
+/// The media type of the cache's notes otherwise, and of the blobs of images that the archive only lists.
 pub(super) const BLOB: &str = "application/octet-stream";
 
 /// The media type of an image index.
@@ -253,7 +256,7 @@ impl Descriptor {
 
     /// Whether it is a manifest, and not documents or a blob.
     pub(super) fn is_manifest(&self) -> bool {
-        ![DOCUMENTS, BLOCKS, BLOB].contains(&self.media_type.as_str())
+        ![DOCUMENTS, BLOCKS, PRIVATE_NOTES, BLOB].contains(&self.media_type.as_str())
     }
 }
 

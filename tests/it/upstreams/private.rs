@@ -139,6 +139,9 @@ async fn stays_private(cache: &Cluster, token: &str, image: &Image) -> Result<()
 
     let archive = cache.folder().join("archive").display().to_string();
     command(cache, token, &["export", &archive]).await?;
+    // The previous release would not keep the image private. It refuses an archive with this entry.
+    let index = fs::read_to_string(format!("{archive}/index.json"))?;
+    ensure!(index.contains("application/vnd.flotilla.private-cache-notes+json"), "{index}");
     let secrets = cache.folder().join("secrets");
     fs::create_dir_all(secrets.join("follow"))?;
     fs::write(secrets.join("follow/login"), format!("root:{token}"))?;
