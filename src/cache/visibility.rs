@@ -55,7 +55,8 @@ pub(super) struct Visibilities {
     asked: Cache<RepositoryName, LastQuestion>,
     /// When a question to each upstream last failed.
     failing: Cache<String, Instant>,
-    withheld: Mutex<Withheld>,
+    /// `None` unless this node was the leader in its last round.
+    withheld: Mutex<Option<Withheld>>,
     /// When the leader last found nothing to ask, with the revision of the settings.
     settled: Mutex<Option<(Instant, u64)>>,
 }
@@ -358,7 +359,7 @@ impl Fetcher {
         if leads && withheld.all.is_empty() && consensus.level() >= level::PRIVATE_CACHES {
             *visibilities.settled.lock() = Some((Instant::now(), settings));
         }
-        *visibilities.withheld.lock() = withheld;
+        *visibilities.withheld.lock() = if leads { Some(withheld) } else { None };
         Ok(())
     }
 
@@ -383,7 +384,8 @@ impl Fetcher {
 
     /// Lists what anonymous clients lose once the upgrade is complete, or lack because an upstream does not answer.
     pub(crate) fn withheld_problem(&self) -> Option<Problem> {
-        let Withheld { all, unanswered } = &*self.0.visibilities.withheld.lock();
+        let withheld = self.0.visibilities.withheld.lock();
+        let Some(Withheld { all, unanswered }) = &*withheld else { return self.unasked_problem() };
         if self.0.consensus.level() < level::PRIVATE_CACHES && !all.is_empty() {
             let message = format!(
                 "once the upgrade is complete, anonymous clients get nothing from these cached repositories, which their upstreams \
@@ -403,5 +405,22 @@ impl Fetcher {
         );
         let remedy = "If the upstream stays away, and none of its images is private, set `share_private: true` for it";
         Some(Problem::new(ProblemKind::UpstreamFailing, "upstreams", message, remedy))
+    }
+
+    /// Stands in for that list until a new leader has made it. Otherwise, `flotilla cluster upgrade` would not ask.
+    fn unasked_problem(&self) -> Option<Problem> {
+        let consensus = &self.0.consensus;
+        let is_follower = consensus.leader().is_some_and(|leader| leader != consensus.node_id());
+        if is_follower || consensus.level() >= level::PRIVATE_CACHES || self.0.config.auth == Auth::Off {
+            return None;
+        }
+        let upstreams = self.0.upstreams.all(consensus.registry()).ok()?;
+        if upstreams.iter().all(|upstream| upstream.credentials.is_none()) {
+            return None;
+        }
+        let message = "once the upgrade is complete, anonymous clients get nothing from private cached repositories, and the \
+                       leader has not found out yet which these are";
+        let remedy = "Wait until `flotilla status` lists them, or no longer reports this";
+        Some(Problem::new(ProblemKind::UpgradeWaiting, "upstreams", message, remedy))
     }
 }

@@ -4,13 +4,14 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Way};
-use chaos_tests::cluster::{Cluster, Options};
+use chaos_tests::cluster::{Cluster, Options, binary};
 use chaos_tests::image::{Image, sha256};
+use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use serde_json::json;
 
 use super::pull;
-use crate::fixture::{SOON, add, block_on, push_small, succeeds};
+use crate::fixture::{SOON, add, block_on, command, push_small, succeeds};
 use crate::stand_in::{on_registries_with, status};
 
 fn rules(public: &str) -> String {
@@ -207,6 +208,41 @@ fn the_upstream_is_asked_although_no_rule_covers_anonymous_clients() -> Result<(
             Ok(())
         })
         .await
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn an_upgrade_asks_about_private_images_right_after_an_election() -> Result<()> {
+    let former = Options { nodes: 1, auth: true, binary: Some(tools::previous_release()?), ..Options::default() };
+    on_registries_with(former, async |origin, proxy, cache| {
+        let password = add(cache, &["user", "add", "root", "--group", "admins"]).await?;
+        let credentials = cache.folder().join("config.json");
+        fs::write(&credentials, json!({"auths": {&proxy.url: {"username": "a", "password": "b"}}}).to_string())?;
+        let upstream =
+            json!({"images": "hub.example/**", "repositories": "hub/**", "url": proxy.url, "credentials": credentials});
+        let root = cache.client().logged_in("root", &password);
+        root.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await?;
+        root.apply(&rules("hub/**")).await?;
+        push_small(origin, "closed", "v1").await?;
+        cache.client().manifest("hub/closed", "v1").await?.expect(&[200])?;
+        until_ok(SOON, "the image is cached", async || {
+            ensure!(root.get("/v2/_catalog").await?.text().contains("hub/closed"));
+            Ok(())
+        })
+        .await?;
+
+        // The new leader's first question gets no answer.
+        origin.node(0).pause()?;
+        cache.node(0).stop().await?;
+        cache.node(0).set_program(&binary()?);
+        cache.node(0).restart()?;
+        cache.wait_ready(SOON).await?;
+        let secret = cache.secret_file().display().to_string();
+        let (is_done, said) = command(cache, &["cluster", "upgrade", "--secret-file", &secret]).await?;
+        origin.node(0).resume()?;
+        ensure!(!is_done && said.contains("anonymous clients get nothing"), "{said}");
+        Ok(())
     })
 }
 
