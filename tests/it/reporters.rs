@@ -89,3 +89,25 @@ fn retention_keeps_in_a_copy_what_runs_under_the_old_name() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn retention_keeps_what_runs_under_the_old_name_in_a_copy_with_a_second_original() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let (pinned, _) = crate::fixture::push_index(&client, "team/app", "pinned", &["amd64"]).await?;
+        for (repository, tag) in [("team/app", "running"), ("team/app", "unused"), ("other/app", "newest")] {
+            crate::fixture::push_index(&client, repository, tag, &["amd64"]).await?;
+        }
+        let rules = "{kind: retention, rules: [{repositories: 'merged/**', keep_newest: 1}]}";
+        client.apply(&format!("{rules}\n---\n{{kind: cluster, name: v1}}")).await?;
+        let turn = client.get(PATH).await?.expect(&[200])?.json();
+        report(&client, &turn, "uid", &["running", pinned.as_str()], 200).await?;
+        for source in ["team/app", "other/app"] {
+            succeeds(cluster, &["promote", "--all", source, "merged/app"]).await?;
+        }
+        let plan = client.get("/api/v1/retention/plan").await?.expect(&[200])?.json();
+        let expired = Value::from_iter(plan["tags"].as_array().into_iter().flatten().map(|tag| tag["tag"].clone()));
+        ensure!(expired == json!(["unused"]), "{plan}");
+        Ok(())
+    })
+}

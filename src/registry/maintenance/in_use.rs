@@ -57,6 +57,17 @@ pub(crate) struct InUse {
     signatures: HashSet<RepositoryName>,
     /// When Kubernetes was asked, by the cluster's clock. Pods that were created later may be missing.
     listed_ms: Option<u64>,
+    /// Empty, except for the rules.
+    any_name: UnderAnyName,
+}
+
+/// The stored images in use, without the names of their repositories. Neither a backup nor another site knows which
+/// repository is a copy of which, and a copy can have several originals.
+#[derive(Debug, Default)]
+struct UnderAnyName {
+    tags: HashSet<(Tag, Digest)>,
+    digests: HashSet<Digest>,
+    signing: HashSet<Digest>,
 }
 
 impl InUse {
@@ -106,6 +117,18 @@ impl InUse {
     /// Adds the images in use under the names of their copies, which the workloads are about to switch to. That ends when
     /// the original is deleted. Does blocking I/O.
     fn with_copies(mut self, registry: &Registry) -> Result<Self, StorageError> {
+        for (repository, tag) in &self.tags {
+            if let Some(record) = registry.tag(repository, tag)? {
+                self.any_name.tags.insert((tag.clone(), record.digest));
+            }
+        }
+        for (repository, digest) in &self.digests {
+            if registry.manifest(repository, digest)?.is_some() {
+                self.any_name.digests.insert(*digest);
+            }
+        }
+        self.any_name.signing.extend(self.signing.iter().map(|(_, index)| *index));
+
         let mut copies = Copies::new();
         for (copy, original) in registry.copies()? {
             if registry.repository_exists(&original)? {
@@ -177,6 +200,11 @@ impl InUse {
         !self.tags.is_empty() && self.tags.contains(&(repository.clone(), tag.clone()))
     }
 
+    /// Whether a tag of this name, which points at this digest, is in use in any repository.
+    pub(super) fn has_tag_anywhere(&self, tag: &Tag, digest: &Digest) -> bool {
+        !self.any_name.tags.is_empty() && self.any_name.tags.contains(&(tag.clone(), *digest))
+    }
+
     /// The digests in use, and the digests at which the tags in use point. Does blocking I/O.
     pub(crate) fn resolved(&self, registry: &Registry) -> Result<HashSet<(RepositoryName, Digest)>, StorageError> {
         let mut images = self.digests.clone();
@@ -229,11 +257,13 @@ impl InUse {
 
     /// Whether an image in use is one platform of this index, and depends on its signatures.
     pub(super) fn needs_signatures_of(&self, repository: &RepositoryName, index: &Digest) -> bool {
-        !self.signing.is_empty() && self.signing.contains(&(repository.clone(), *index))
+        self.any_name.signing.contains(index)
+            || (!self.signing.is_empty() && self.signing.contains(&(repository.clone(), *index)))
     }
 
     pub(super) fn has_digest(&self, repository: &RepositoryName, digest: &Digest) -> bool {
-        !self.digests.is_empty() && self.digests.contains(&(repository.clone(), *digest))
+        self.any_name.digests.contains(digest)
+            || (!self.digests.is_empty() && self.digests.contains(&(repository.clone(), *digest)))
     }
 }
 

@@ -412,7 +412,9 @@ impl Maintenance {
     ) -> Result<bool, StorageError> {
         let arrived_ms = self.arrived_ms(tag)?;
         let ExpiredTag { repository, tag, digest, .. } = tag;
-        let runs = in_use.has_tag(repository, tag) || in_use.has_digest(repository, digest);
+        let runs = in_use.has_tag(repository, tag)
+            || in_use.has_tag_anywhere(tag, digest)
+            || in_use.has_digest(repository, digest);
         let is_evidence = ImageGraph::new(self.consensus.registry(), repository).has_blocked(*digest)?;
         if runs || is_evidence || self.consensus.rules().immutable(repository, tag).is_some() {
             return Ok(true);

@@ -34,7 +34,7 @@ fn check_tags(before: &Model, after: &Model) -> Result<()> {
         let is_named = before.pods.iter().any(|pod| pod.spec.repository == repository && pod.spec.tag == Some(tag));
         let is_kept = before.rule_keeps(repository, tag)
             || is_named
-            || may_be_used(before, place)
+            || may_be_used_anywhere(before, place)
             || may_be_pulled(before, place);
         let is_due = match tag {
             Tag::Release(_) => true,
@@ -60,7 +60,8 @@ fn check_manifests(before: &Model, after: &Model) -> Result<()> {
         let is_pulled = may_be_pulled(before, place)
             || before.was_pulled_lately(&before.past.requested, place)
             || (before.documents.has(Clause::Pulled) && before.is_within_keep_pulled(needed));
-        let is_kept = before.is_paused() || is_pulled || may_be_used(before, place) || may_have_image(before, place);
+        let is_kept =
+            before.is_paused() || is_pulled || may_be_used_anywhere(before, place) || may_have_image(before, place);
         ensure!(is_kept || !is_due, "{repository}@{manifest:?} has no tag and nothing keeps it, but it is still there");
     }
     for place @ (repository, manifest) in before.held.former.intersection(&after.held.former) {
@@ -125,6 +126,11 @@ fn may_be_used(model: &Model, (repository, manifest): Place) -> bool {
         model.running().into_iter().chain(by_tag).filter(|(of, _)| *of == repository).map(|(_, running)| running);
     let tree = manifest.subject().unwrap_or(manifest).tree();
     running.chain(model.held.blocked()).any(|used| !used.tree().is_disjoint(&tree))
+}
+
+/// Whether a manifest [may be used](may_be_used) in any repository, which is enough for retention.
+fn may_be_used_anywhere(model: &Model, place @ (_, manifest): Place) -> bool {
+    may_be_used(model, place) || model.pods.iter().any(|pod| may_be_used(model, (pod.spec.repository, manifest)))
 }
 
 fn may_be_pulled(model: &Model, place: Place) -> bool {
