@@ -46,6 +46,11 @@ impl TagRecord {
         (self.time_ms, self.pushed_revision()) > (other.time_ms, other.pushed_revision())
     }
 
+    /// Whether this tag only repeats a version of another tag, which began at `revision`, and was not pushed since.
+    pub fn is_copy_of(&self, revision: u64, version: &TagVersion) -> bool {
+        version.digest == Some(self.digest) && self.time_ms <= version.push(revision).time_ms
+    }
+
     /// The revision of [`TagRecord::push`].
     pub fn pushed_revision(&self) -> u64 {
         self.restored_from.unwrap_or(self.revision)

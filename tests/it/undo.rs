@@ -54,6 +54,28 @@ fn a_stolen_token_cannot_erase_and_only_its_own_images_are_blocked() -> Result<(
 }
 
 #[test]
+fn a_repeated_copy_follows_an_undo_in_its_source_but_keeps_its_own_pushes() -> Result<()> {
+    on_protected_node(async |cluster, root| {
+        let thief = cluster.client().logged_in("manager", &add(cluster, &["user", "add", "manager"]).await?);
+        let [good, bad, own] = [(); 3].map(|()| image());
+        for tag in ["live", "next"] {
+            root.push("team/old", tag, &good, Way::Put).await?;
+            thief.push("team/old", tag, &bad, Way::Put).await?;
+        }
+        let secret = cluster.secret_file().display().to_string();
+        let copy = ["promote", "--all", "team/old", "team/new", "--secret-file", &secret];
+        succeeds(cluster, &copy).await?;
+        root.push("team/new", "next", &own, Way::Put).await?;
+
+        succeeds(cluster, &["undo", "--by", "manager", "--since", "1h", "--yes", "--secret-file", &secret]).await?;
+        let said = succeeds(cluster, &copy).await?;
+        ensure!(root.manifest("team/new", "live").await?.body == good.manifest, "{said}");
+        ensure!(root.manifest("team/new", "next").await?.body == own.manifest, "{said}");
+        Ok(())
+    })
+}
+
+#[test]
 fn retention_is_previewed_and_only_undone_once_the_rule_spares_the_tags() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();

@@ -6,7 +6,7 @@ use super::{Applied, State, history, keys, quota_counts, tags};
 use crate::answer::Outcome;
 use crate::command::HistoryCopy;
 use crate::names::{RepositoryName, Tag};
-use crate::records::{Lineage, ManifestRecord, TagRecord};
+use crate::records::{Lineage, ManifestRecord, TagRecord, TagVersion};
 
 /// Copies the tags, and then the past of the manifests. Skips whatever the source or the target lacks by now, and tags
 /// that were pushed to the target later than to the source.
@@ -18,10 +18,13 @@ pub(super) fn copy(state: &mut State<'_>, copy: &HistoryCopy) -> Applied {
     let mut originals = Vec::new();
     for tag in &copy.tags {
         let Some(original) = state.get::<TagRecord>(&keys::tag(from, tag))? else { continue };
-        let present: Option<TagRecord> = state.get(&keys::tag(to, tag))?;
-        if present.is_some_and(|present| !original.is_newer_than(&present))
-            || !state.exists(&keys::manifest(to, &original.digest))?
+        if let Some(present) = state.get::<TagRecord>(&keys::tag(to, tag))?
+            && !original.is_newer_than(&present)
+            && (present.digest == original.digest || !is_copied(state, from, tag, &present)?)
         {
+            continue;
+        }
+        if !state.exists(&keys::manifest(to, &original.digest))? {
             continue;
         }
         if let Some(refusal) = tags::check(state, to, tag, Some(&original.digest), None)? {
@@ -45,6 +48,15 @@ pub(super) fn copy(state: &mut State<'_>, copy: &HistoryCopy) -> Applied {
         }
     }
     Ok(Ok(Outcome::Done))
+}
+
+/// Whether a tag of the target is still what the source had when it was copied. An undo in the source brings back an
+/// older push, which must replace such a tag although it is not newer.
+fn is_copied(state: &State<'_>, from: &RepositoryName, tag: &Tag, present: &TagRecord) -> Result<bool, StorageError> {
+    let later = keys::version(from, tag, present.revision + 1);
+    let Some((key, _)) = state.first_after(&keys::history(from, tag), Some(&later))? else { return Ok(false) };
+    let began = keys::revision_of_version(&key)?;
+    Ok(state.get::<TagVersion>(&key)?.is_some_and(|version| present.is_copy_of(began, &version)))
 }
 
 fn copy_tag(state: &mut State<'_>, to: &RepositoryName, tag: &Tag, original: TagRecord) -> Result<(), StorageError> {

@@ -303,6 +303,13 @@ impl RepositoryPlan {
         Ok(())
     }
 
+    /// Whether a tag of the target is still what the source had when it was copied. An undo in the source brings back an
+    /// older push, which must replace such a tag although it is not newer.
+    fn is_copied(&self, tag: &Tag, present: &TagRecord) -> Result<bool, StorageError> {
+        let version = self.route.source.tag_at(tag, present.revision)?;
+        Ok(version.is_some_and(|(began, version)| present.is_copy_of(began, &version)))
+    }
+
     /// Adds the tags, unless the target has changed them later than the source, or has signatures of its own under them.
     fn add_tags(&mut self, rules: &Rules, mut tags: Vec<(Tag, TagRecord)>) -> Result<(), HttpError> {
         let RepositoryRoute { source, target } = &self.route;
@@ -328,7 +335,7 @@ impl RepositoryPlan {
                 self.tags.push(tag);
             } else if tag.companion_of().is_some() && source.manifest(&present.digest)?.is_none() {
                 attached.push(tag.to_string());
-            } else if !record.is_newer_than(&present) {
+            } else if !record.is_newer_than(&present) && !self.is_copied(&tag, &present)? {
                 kept.push(tag.to_string());
             } else if let Some(rule) = rules.forbids_move(target.name(), &tag) {
                 let rule = rule.to_owned();
