@@ -74,6 +74,19 @@ fn an_index_is_deleted_with_the_platforms_that_nothing_else_names() -> Result<()
 }
 
 #[test]
+fn an_index_leaves_its_platforms_while_a_cluster_does_not_say_what_runs() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        let (index, platforms) = push_index(&client, "app", "v1", &["amd64"]).await?;
+        client.apply("{kind: cluster, name: silent}").await?;
+        let reply = client.delete(&format!("/v2/app/manifests/{index}")).await?.expect(&[202])?;
+        ensure!(reply.header("flotilla-platforms-kept") == Some("1"));
+        client.manifest("app", &platforms[0]).await?.expect(&[200])?;
+        Ok(())
+    })
+}
+
+#[test]
 fn an_index_leaves_the_signature_of_a_platform_that_stays() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();

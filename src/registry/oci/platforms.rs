@@ -29,6 +29,10 @@ impl Oci {
         if count == 0 {
             return Ok(0);
         }
+        // A cluster that is silent may have started any of them since its last report.
+        if !self.maintenance.reporters().silent().await?.is_empty() {
+            return Ok(count);
+        }
         let Ok(Ok(running)) = tokio::time::timeout(LISTED_WITHIN, self.maintenance.running_manifests()).await else {
             return Ok(count);
         };
