@@ -117,6 +117,10 @@ impl ScanCheck<'_> {
         };
         // An image that runs by an exception for its failed scan must not be denied because the next scan gets further.
         if self.accepts([flaw]) || (result.has_failed && self.accepts([SCAN_FAILED])) {
+            // The exception accepts the flaw, but not that the image is no longer scanned.
+            if let Some(gap) = result.checked().age_gap(self.settings, self.now_ms) {
+                found.push(ScanObjection::new(ScanConsequence::Warning, "scan outdated", gap));
+            }
             return found;
         }
         let scan = result.best.scan;
@@ -226,5 +230,34 @@ mod tests {
         };
         assert!(is_accepted(&[ScanOutcome::Failed, ScanOutcome::EndOfLife]));
         assert!(!is_accepted(&[ScanOutcome::EndOfLife]));
+    }
+
+    #[test]
+    fn an_accepted_end_of_life_does_not_hide_that_the_scan_is_outdated() {
+        let text = "{kind: policy, name: a, mode: enforce, default: approve, rules: [{images: ['**'], \
+                    verb: {require: {scanned: {deny: critical}}}, \
+                    except: [{findings: [end-of-life], images: ['**'], reason: legacy, until: 2099-01-01}]}]}";
+        let policy = Policy::parse(text, 1).unwrap();
+        let exceptions = policy.rules[0].exceptions.iter().collect();
+        let settings = ScanSettings::default();
+        let now_ms = 2 * settings.max_database_age.as_millis() as u64;
+        let check = ScanCheck { limit: ScanLimit::default(), exceptions, settings: &settings, now_ms };
+        let objections = |last_ms: u64| {
+            let scans = [(ScanOutcome::Complete, 1), (ScanOutcome::EndOfLife, last_ms)];
+            let scans = scans.into_iter().map(|(outcome, time_ms)| ScanSummary {
+                scan: ScanHead::first(outcome, time_ms, time_ms),
+                reason: String::new(),
+                blames_image: false,
+                findings: Vec::new(),
+                report: None,
+                dated_by: [].into(),
+            });
+            check.to_platform(ScanResult::of(scans.map(Arc::new).collect()).as_ref())
+        };
+        assert!(objections(now_ms).is_empty());
+        let outdated = objections(2);
+        assert_eq!(outdated.len(), 1);
+        assert_eq!(outdated[0].short, "scan outdated");
+        assert!(!outdated[0].denies());
     }
 }

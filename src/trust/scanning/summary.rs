@@ -122,6 +122,13 @@ impl ScanHead {
         tells_as_much && self.recency() >= other.recency()
     }
 
+    /// Says that the scan is outdated; `None` if its database is recent.
+    pub(crate) fn age_gap(&self, settings: &ScanSettings, now_ms: u64) -> Option<String> {
+        settings
+            .is_outdated(self.database_ms, now_ms)
+            .then(|| format!("its scan is outdated, with a database of {:.10}", rfc3339(self.database_ms)))
+    }
+
     /// Whether all times can be printed.
     pub(super) fn has_valid_times(&self) -> bool {
         const YEAR_9000_MS: u64 = 221_845_392_000_000;
@@ -316,14 +323,11 @@ impl ScanResult {
         if let Some(reason) = self.best.shortcoming().or_else(|| self.later.as_ref()?.best.shortcoming()) {
             return Some(reason);
         }
-        let database_ms = self.best.scan.database_ms;
-        let date = || format!("{:.10}", rfc3339(database_ms));
         if let Some(reason) = self.latest.shortcoming() {
-            return Some(format!("{reason}, so the result with the database of {} counts", date()));
+            let time = rfc3339(self.best.scan.database_ms);
+            return Some(format!("{reason}, so the result with the database of {time:.10} counts"));
         }
-        settings
-            .is_outdated(database_ms, now_ms)
-            .then(|| format!("its scan is outdated, with a database of {}", date()))
+        self.best.scan.age_gap(settings, now_ms)
     }
 }
 
