@@ -146,6 +146,29 @@ fn an_image_names_its_base_and_an_old_base_lists_what_is_built_on_it() -> Result
 }
 
 #[test]
+fn a_known_first_layer_does_not_rule_out_a_lost_base_with_several_layers() -> Result<()> {
+    on_cluster_with(one_node(), async |cluster| {
+        let client = cluster.client();
+        let old = image(&["debian 12.0"]);
+        client.push("library/debian", "12.0", &old, Way::Post).await?;
+        client.push("base/java", "21", &image(&["debian 12.1", "java 21.1"]), Way::Post).await?;
+        client.push("library/debian", "12.1", &image(&["debian 12.1"]), Way::Post).await?;
+        let on = |digest: &str| json!({"org.opencontainers.image.base.name": "reg.example/other:1", "org.opencontainers.image.base.digest": digest});
+        let direct = image(&["debian 12.0", "tools", "direct"]).annotated(on(&old.digest));
+        client.push("shop/direct", "1", &direct, Way::Post).await?;
+        ensure!(says(cluster, "search --base base/java:21", &["0 of 4 images", "All others have"]).await?);
+
+        // The earlier base/java:21 is gone, as after a restore.
+        client.push("shop/app", "1", &image(&["debian 12.0", "java 21.0", "app"]), Way::Post).await?;
+        let chained = image(&["debian 12.0", "java 21.0", "runtime", "chained"]).annotated(on(&sha256(b"runtime")));
+        client.push("shop/chained", "1", &chained, Way::Post).await?;
+        let wanted = ["shop/app:1", "may come from", "shop/chained:1", "may come from", "2 of 6 images could not"];
+        ensure!(!says(cluster, "search --base base/java:21 --unknown", &wanted).await?);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_full_index_drops_the_largest_images_and_says_so() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::with_args(["--index-memory", "200KiB"]) }, async |cluster| {
         let client = cluster.client();

@@ -40,8 +40,10 @@ pub(super) struct WantedBases<'a> {
     /// The layers that are whole images, such as those of `alpine`. `None` if the search is for a stored digest, whose layers
     /// decide for every image.
     roots: Option<HashSet<u64>>,
-    /// For those that have several layers: the fewest, by their first layer.
-    fewest_layers: HashMap<u64, usize>,
+    /// The digests of the images with those layers, and of their indexes.
+    root_digests: HashSet<Digest>,
+    /// The fewest layers of the wanted bases that may be built on a root themselves; `None` if none is.
+    fewest_layers: Option<usize>,
     /// Whether one of them may not be indexed.
     is_partial: bool,
 }
@@ -140,12 +142,14 @@ impl<'a> WantedBases<'a> {
         }
         // The name may have had images that are not stored here, so only layers with another known origin rule it out.
         let roots = self.roots.as_ref()?;
+        let is_root = |named: &NamedBase| named.digest.is_some_and(|digest| self.root_digests.contains(&digest));
+        let names_root = seen.image.named_bases.iter().any(is_root);
         let has_other_origin = |own: &IndexedPlatform| {
-            let firsts = || own.layers.first().into_iter().chain(own.uncompressed_layers.first());
-            let may_contain_base =
-                |first: &u64| self.fewest_layers.get(first).is_some_and(|fewest| own.layers.len() > *fewest);
-            let has_root = own.layers.len() <= 1 || firsts().any(|first| roots.contains(first));
-            has_root && (!seen.image.named_bases.is_empty() || !firsts().any(may_contain_base))
+            let mut firsts = own.layers.first().into_iter().chain(own.uncompressed_layers.first());
+            let has_root = own.layers.len() <= 1 || firsts.any(|first| roots.contains(first));
+            // An earlier image with the name may have been built on any root, and may lie between that and this image.
+            let may_contain_base = self.fewest_layers.is_some_and(|fewest| own.layers.len() > fewest);
+            has_root && (names_root || !may_contain_base)
         };
         if seen.parts().all(has_other_origin) {
             return None;
@@ -186,7 +190,8 @@ impl<'a> Searcher<'a> {
             by_last_layer: HashMap::new(),
             digests: HashSet::new(),
             roots: None,
-            fewest_layers: HashMap::new(),
+            root_digests: HashSet::new(),
+            fewest_layers: None,
             is_partial: self.is_partial(),
         };
         for key in self.touched.images.iter().chain(&self.contents.changed) {
@@ -215,13 +220,14 @@ impl<'a> Searcher<'a> {
                 lacks_platform |= !platform.is_stored;
                 wanted.add(platform, &BaseMatch::Stored { key, platform, tag: name.tag.clone() });
                 let layers = platform.layers.len();
-                for first in platform.layers.first().into_iter().chain(platform.uncompressed_layers.first()) {
-                    if layers > 1 {
-                        let fewest = wanted.fewest_layers.entry(*first).or_insert(layers);
-                        *fewest = layers.min(*fewest);
-                    }
+                if layers > 1 {
+                    wanted.fewest_layers = Some(wanted.fewest_layers.map_or(layers, |fewest| fewest.min(layers)));
                 }
             }
+        }
+        if wanted.by_last_layer.is_empty() {
+            // No image with the name is stored, so it may be a root with one more layer.
+            wanted.fewest_layers = Some(2);
         }
         if name.digest.is_none() || lacks_platform || wanted.by_last_layer.is_empty() {
             self.add_unstored(&mut wanted)?;
@@ -251,6 +257,7 @@ impl<'a> Searcher<'a> {
                     wanted.add(platform, &BaseMatch::Named(named.clone()));
                 } else if is_root && platform.layers.len() == 1 {
                     roots.extend(platform.layers.iter().chain(&platform.uncompressed_layers));
+                    wanted.root_digests.extend([key.digest, platform.digest]);
                 }
             }
         }
