@@ -46,6 +46,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const DRAINED_WITHIN: Duration = Duration::from_secs(5);
 
+/// Why a node that has fallen behind a working majority neither admits nor pins.
+const UNFIT: &str = "this node is unfit, so its policies, blocks and tags may be old";
+
 /// The validating webhook.
 pub(crate) async fn validate(admission: Arc<Admission>, request: HttpRequest, payload: web::Payload) -> HttpResponse {
     call(Webhook::Validate, &admission, &request, payload).await
@@ -141,6 +144,13 @@ async fn review(
         decided = timeout(left, decide(admission, webhook, caller, limit / 4, body.clone(), memory)).await.ok();
     }
     let (reply, unavailable) = match decided {
+        // A majority has newer blocks, policies and tags, so another node must decide. A denial holds, because
+        // `failurePolicy: Ignore` would turn a 503 into an approval.
+        Some((Reply::Review(answer), _))
+            if answer.is_stale && answer.response.allowed && admission.consensus.why_unfit().is_some() =>
+        {
+            (without_decision(webhook, &body, UNFIT), Some(UNFIT.to_owned()))
+        }
         Some(decided) => decided,
         None if admission.is_readable_within(Duration::ZERO).await => {
             (without_decision(webhook, &body, "there was no decision within the time limit; retry"), None)
@@ -203,7 +213,7 @@ fn respond(admission: &Admission, answer: &WebhookAnswer, unavailable: Option<St
         _ => return response.json(answer.review()),
     };
     // Then the API server asks again, perhaps another node. If none can decide, that would only hide the reason.
-    if admission.consensus.quorum_reachable() && reason != AWAITS_RESTORE {
+    if reason == UNFIT || (admission.consensus.quorum_reachable() && reason != AWAITS_RESTORE) {
         response.insert_header((RETRY_AFTER, "1"));
     }
     // `failurePolicy` only applies to a call that fails, not to a denial.

@@ -15,6 +15,7 @@ use crate::fixture::on_own_cluster;
 use crate::image::{Image, random_bytes, sha256};
 use crate::nemesis::{Cut, Sickness, Slow, Syncs, Throttled};
 use crate::wait::until_ok;
+use crate::webhooks::{Hook, pod};
 
 /// How long the cluster may take to recover after a fault.
 const HEALED_WITHIN: Duration = Duration::from_secs(60);
@@ -61,6 +62,8 @@ pub async fn sick_node() -> anyhow::Result<()> {
         all_fit(cluster).await
     })
     .await?;
+    let options = Options { groups: true, webhooks: true, ..Options::default() };
+    on_own_cluster(options, async |cluster| an_unfit_node_denies_pods_but_admits_none(cluster).await).await?;
     let zones = ["a", "a", "b"].map(str::to_owned).into();
     on_own_cluster(Options { zones, ..Options::default() }, async |cluster| a_slow_zone_gets_its_copy(cluster).await)
         .await
@@ -163,6 +166,36 @@ async fn large_pushes_beside_a_slow_link(cluster: &Cluster) -> anyhow::Result<()
     let (first, later) = times.split_first().context("no push")?;
     ensure!(*first <= usual + FIRST_LOSS_MAX, "the first push has lost too much time");
     ensure!(median(later) <= usual.mul_f64(LATER_FACTOR_MAX), "later pushes wait for the slow node");
+    Ok(())
+}
+
+async fn an_unfit_node_denies_pods_but_admits_none(cluster: &Cluster) -> anyhow::Result<()> {
+    all_fit(cluster).await?;
+    let leader = cluster.leader().await?;
+    let sick = cluster.nodes().iter().position(|node| node.name != leader.name).context("a follower")?;
+    let api_server = cluster.api_server()?;
+    let deny_all =
+        |name: &str| format!("{{kind: policy, name: {name}, mode: enforce, namespaces: [{name}], default: deny}}");
+    let known = pod("known", &["nginx"]);
+    cluster.client_of(leader).apply(&deny_all("known")).await?;
+    until_ok(HEALED_WITHIN, "the node has the first policy", async || {
+        ensure!(!api_server.call_at(sick, Hook::Validate, &known).await?.allowed, "it admits the pod");
+        Ok(())
+    })
+    .await?;
+
+    let _cut = Cut::calls(&all(cluster), &[cluster.node(sick)])?;
+    cluster.client_of(leader).apply(&deny_all("missed")).await?;
+    let missed = pod("missed", &["nginx"]);
+    until_ok(HEALED_WITHIN, "the node leaves the pod to another one", async || {
+        let failed =
+            api_server.call_at(sick, Hook::Validate, &missed).await.err().context("it was decided")?.to_string();
+        ensure!(failed.contains("answered 503") && failed.contains("unfit"), "{failed}");
+        Ok(())
+    })
+    .await?;
+    ensure!(!api_server.call_at(sick, Hook::Validate, &known).await?.allowed, "a known policy no longer holds");
+    println!("an unfit node denies pods, but admits none");
     Ok(())
 }
 
