@@ -10,6 +10,7 @@ use super::block::{Block, no_room_warning};
 use super::content::DocumentContent;
 use super::delegation::is_retention;
 use super::in_force::InForce;
+use super::retention::RetentionRules;
 use super::retention_copy::CopyReach;
 use super::revocations::Revocations;
 use super::scanner::ScannerKeys;
@@ -86,7 +87,7 @@ impl Merge<'_> {
                 }
                 let copy = retention_copy::copy(text, own.as_deref(), is_newer, self.followed);
                 if self.level < level::ONE_WRITER {
-                    Some(retention_copy::before_upgrade(copy, own.as_deref()))
+                    Some(retention_before_upgrade(copy, own.as_deref()))
                 } else {
                     Some(copy)
                 }
@@ -218,4 +219,16 @@ impl Merge<'_> {
         let is_as_written = merged == new.text(self.level)? && new.level() <= self.level;
         Ok(Some(if is_as_written { text.to_owned() } else { merged }))
     }
+}
+
+/// The text to store instead of a `copy` until the upgrade is complete. Release 0.17 does not pause the default rules
+/// for a team, so a copy that needs a pause must not replace this site's `own` rules. These are paused instead, and still
+/// keep their tags in that release.
+pub(super) fn retention_before_upgrade(copy: String, own: Option<&str>) -> String {
+    let Some(own) = own.filter(|own| !retention_copy::is_followed(own)) else { return copy };
+    let is_within = match (CopyReach::in_text(&copy), RetentionRules::parse(own)) {
+        (Some(reach), Ok(rules)) => reach.allows(rules.patterns().iter().map(|(_, pattern)| pattern.as_str())),
+        _ => false,
+    };
+    if is_within { copy } else { CopyReach::Unconfirmed.added_to(own) }
 }

@@ -3,7 +3,6 @@
 
 use flotilla_raft::second_site::FollowScope;
 
-use super::retention::RetentionRules;
 use super::source::without_source;
 
 const COMMENT: &str = "# flotilla: copied from another site for ";
@@ -61,18 +60,6 @@ pub(super) fn copy(text: &str, own: Option<&str>, is_outdated: bool, followed: &
         _ => CopyReach::Followed(followed.clone()),
     };
     reach.added_to(text)
-}
-
-/// The text to store instead of a `copy` until the upgrade is complete. Release 0.17 does not pause the default rules
-/// for a team, so a copy that needs a pause must not replace this site's `own` rules. These are paused instead, and still
-/// keep their tags in that release.
-pub(super) fn before_upgrade(copy: String, own: Option<&str>) -> String {
-    let Some(own) = own.filter(|own| !is_followed(own)) else { return copy };
-    let is_within = match (CopyReach::in_text(&copy), RetentionRules::parse(own)) {
-        (Some(reach), Ok(rules)) => reach.allows(rules.patterns().iter().map(|(_, pattern)| pattern.as_str())),
-        _ => false,
-    };
-    if is_within { copy } else { CopyReach::Unconfirmed.added_to(own) }
 }
 
 /// Whether a document is a copy for the followed repositories.

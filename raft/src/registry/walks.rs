@@ -34,17 +34,6 @@ impl Registry {
         Ok(self.stored(&keys::original(repository.as_str()))?.is_some())
     }
 
-    /// All repositories that were copied whole, each with its original.
-    pub fn copies(&self) -> Result<Vec<(RepositoryName, RepositoryName)>, StorageError> {
-        let prefix = keys::original("");
-        let mut copies = Vec::new();
-        self.each_row(&prefix, |key, stored| {
-            copies.push((keys::text_after(key, prefix.len())?, self.decoded(stored)?));
-            Ok(())
-        })?;
-        Ok(copies)
-    }
-
     /// All [digests that are stored as files](Self::file_blobs), with their sizes in bytes.
     pub fn walk_file_blobs(&self) -> impl Iterator<Item = Result<(Digest, u64), StorageError>> {
         paging::rows(|last: Option<&(Digest, u64)>| {

@@ -48,13 +48,14 @@ fn retention_pauses_for_a_team_whose_copy_reaches_further_or_has_replaced_other_
 fn until_the_upgrade_is_complete_own_rules_are_paused_instead_of_replaced() {
     use flotilla_raft::second_site::FollowScope;
 
-    use crate::documents::retention_copy::{CopyReach, bare, before_upgrade, copy};
+    use crate::documents::merge::retention_before_upgrade;
+    use crate::documents::retention_copy::{CopyReach, bare, copy};
 
     let own = "{kind: retention, name: pay, rules: [{repositories: 'pay/**', keep_newest: 9}]}";
     let theirs = &own.replace('9', "1");
     let [all, one] = ["pay/**", "pay/app"].map(|pattern| FollowScope(vec![pattern.to_owned()]));
     let stored = |own: &str, is_outdated: bool, scope: &FollowScope| {
-        before_upgrade(copy(theirs, Some(own), is_outdated, scope), Some(own))
+        retention_before_upgrade(copy(theirs, Some(own), is_outdated, scope), Some(own))
     };
 
     let paused = stored(own, false, &all);

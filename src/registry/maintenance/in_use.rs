@@ -1,7 +1,6 @@
 //! Images that run in Kubernetes, or that its pod templates name. Neither retention rules nor eviction delete them.
 
-use std::collections::{HashMap, HashSet};
-use std::hash::Hash;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -114,9 +113,9 @@ impl InUse {
         Ok(())
     }
 
-    /// Adds the images in use under the names of their copies, which the workloads are about to switch to. That ends when
-    /// the original is deleted. Does blocking I/O.
-    fn with_copies(mut self, registry: &Registry) -> Result<Self, StorageError> {
+    /// Adds the stored images in use under any name, because their workloads may be about to switch to a copy. That ends
+    /// when the original is deleted. Does blocking I/O.
+    fn under_any_name(mut self, registry: &Registry) -> Result<Self, StorageError> {
         for (repository, tag) in &self.tags {
             if let Some(record) = registry.tag(repository, tag)? {
                 self.any_name.tags.insert((tag.clone(), record.digest));
@@ -128,16 +127,6 @@ impl InUse {
             }
         }
         self.any_name.signing.extend(self.signing.iter().map(|(_, index)| *index));
-
-        let mut copies = Copies::new();
-        for (copy, original) in registry.copies()? {
-            if registry.repository_exists(&original)? {
-                copies.entry(original).or_default().push(copy);
-            }
-        }
-        add_copies(&mut self.tags, &copies);
-        add_copies(&mut self.digests, &copies);
-        add_copies(&mut self.signing, &copies);
         Ok(self)
     }
 
@@ -267,17 +256,6 @@ impl InUse {
     }
 }
 
-/// The copies of each repository that has any.
-type Copies = HashMap<RepositoryName, Vec<RepositoryName>>;
-
-fn add_copies<T: Clone + Eq + Hash>(used: &mut HashSet<(RepositoryName, T)>, copies: &Copies) {
-    let mut added = Vec::new();
-    for (original, image) in used.iter() {
-        added.extend(copies.get(original).into_iter().flatten().map(|copy| (copy.clone(), image.clone())));
-    }
-    used.extend(added);
-}
-
 impl Maintenance {
     /// Whether finding the images in use needs the API server.
     pub(crate) fn asks_kubernetes(&self) -> bool {
@@ -331,7 +309,7 @@ impl Maintenance {
     pub(super) async fn kept_from_rules(&self) -> Result<InUse, CollectError> {
         let in_use = self.in_use().await?;
         let registry = self.consensus.registry().clone();
-        Ok(blocking(move || in_use.with_copies(&registry)).await??)
+        Ok(blocking(move || in_use.under_any_name(&registry)).await??)
     }
 
     /// The images that are in use now, without the images that `site` has reported as a replica of this site.

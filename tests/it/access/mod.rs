@@ -103,6 +103,7 @@ pub(crate) const ROUTES: &[(&str, &str, &str)] = &[
     ("POST", "/api/v1/retention/confirm/{team}", "admin"),
     ("POST", "/api/v1/retention/run", "admin"),
     ("GET", "/api/v1/repositories", "login"),
+    ("GET", "/api/v1/space", "login"),
     ("DELETE", "/api/v1/repositories/{repository}", "manage"),
     ("POST", "/api/v1/deletions/{repository}/preview", "manage"),
     ("GET", "/api/v1/unused-images", "audit"),

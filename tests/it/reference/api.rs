@@ -23,6 +23,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "tags",
             "inspection",
             "search",
+            "space",
             "resolve",
             "promotions",
             "undo",
