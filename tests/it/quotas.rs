@@ -137,7 +137,7 @@ fn retention_makes_room_at_once_and_a_promotion_that_does_not_fit_leaves_nothing
 
         client.apply(&format!("{quota}rules: [{{repositories: 'ci/**', keep_newest: 1}}]")).await?;
         let said = succeeds(cluster, &["retention", "plan"]).await?;
-        ensure!(said.contains("The quota for ci and below gets 3.0 MiB at once"), "{said}");
+        ensure!(said.contains("In the quota for ci and below, 3.0 MiB becomes free at once"), "{said}");
         succeeds(cluster, &["retention", "run", "--yes"]).await?;
         succeeds(cluster, &["promote", "other/big:v1", "ci/big"]).await?;
         has_mebibytes(&used(&client).await?, 3)
@@ -187,7 +187,7 @@ fn a_copied_path_keeps_what_retention_goes_by() -> Result<()> {
         for _ in 0..2 {
             let said = succeeds(cluster, &["promote", "--all", "old/**", "new/**"]).await?;
             ensure!(said.contains("Copied old/app to new/app: 6 tags, 7 manifests"), "{said}");
-            ensure!(said.contains("so they are left out: v1") && !said.contains("run this again"), "{said}");
+            ensure!(said.contains("recently in the target: v1") && !said.contains("run this again"), "{said}");
         }
         let pushes = async |repository: &str| succeeds(cluster, &["tag", "list", repository, "--long"]).await;
         ensure!(pushes("old/app").await? == pushes("new/app").await?, "{}", pushes("new/app").await?);
@@ -231,7 +231,7 @@ fn a_copy_fits_where_its_original_does_and_leaves_the_changes_of_the_target_alon
             client.delete(&format!("/v2/new/app/manifests/{reference}")).await?.expect(&[202])?;
         }
         let said = succeeds(cluster, &["promote", "--all", "old/app", "new/app"]).await?;
-        ensure!(said.contains(&leaked.digest) && said.contains("so they are left out: dropped"), "{said}");
+        ensure!(said.contains(&leaked.digest) && said.contains("recently in the target: dropped"), "{said}");
         ensure!(tags_of(&client, "new/app").await? == ["latest", signature.as_str()]);
         client.manifest("new/app", &leaked.digest).await?.expect(&[404])?;
 
