@@ -332,7 +332,11 @@ fn a_seeded_site_keeps_the_order_of_pushes_and_no_document_reverses_its_take_ove
         here.delete("/api/v1/documents/follow/other").await?.expect(&[200])?;
         follow(follower, source, "").await?;
         status_when(follower, |status| status["state"] == "leading").await?;
-        status_when(follower, |status| status["error"].to_string().contains("both may take pushes")).await?;
+        until_ok(SOON, "the former primary has given way", async || {
+            there.post(&format!("/v2/{APP}/blobs/uploads/")).await?.expect(&[403])?;
+            Ok(())
+        })
+        .await?;
         succeeds(follower, &["retention", "run"]).await?;
         let tags = tags_of(&here, APP).await?;
         ensure!(tags == ["a", "b"], "{tags:?}");
