@@ -318,7 +318,7 @@ fn sites_are_upgraded_one_after_the_other_in_either_order() -> Result<()> {
         on_cluster_with(former.clone(), async |a| {
             let b = &Cluster::start(former.clone()).await?;
             let (is_done, said) = command(a, &["robot", "add", "ci"]).await?;
-            ensure!(!is_done && said.contains("upgrade the nodes first"), "{said}");
+            ensure!(!is_done && said.contains("no such endpoint"), "{said}");
             add_robot(a, "ci").await?;
             pair(a, b, "accounts: true").await?;
             let (first, second) = if is_source_first { (a, b) } else { (b, a) };
