@@ -161,7 +161,7 @@ impl From<Space> for SpaceUse {
 impl QuotaUse {
     /// How quotas treat deleted images.
     pub(crate) const ALLOWANCE: &str = "Deleted images, and untagged ones that a rule will delete, count against the allowance \
-                                        instead. What exceeds the allowance counts as used until it expires.";
+                                        instead of the quota. What exceeds the allowance counts as used until it expires.";
 
     pub(crate) fn new(quota: &Quota, content: QuotaContent) -> Self {
         Self {

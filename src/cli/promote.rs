@@ -100,7 +100,7 @@ impl Promote {
             let verb = if done.dry_run { "Would copy" } else { "Copied" };
             let whole = |PromotedRepository { source, target, tags, manifests }: &PromotedRepository| {
                 if *manifests == 0 {
-                    return format!("Skipped {source}, which has no images");
+                    return format!("Skipped {source}: there is no image to copy");
                 }
                 format!("{verb} {source} to {target}: {}, {}", counted(*tags, "tag"), counted(*manifests, "manifest"))
             };

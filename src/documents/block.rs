@@ -165,7 +165,7 @@ impl Block {
         before != (self.digests.len(), self.former_tags().count())
     }
 
-    /// As [`Self::widen`], and stops its tag whatever that names if either block does. Returns whether it has changed.
+    /// Like [`Self::widen`]. If either block stops every image of its tag, so does the result. Returns whether it has changed.
     pub(super) fn unite(&mut self, other: &Self) -> bool {
         let stopped_any = self.stops_any_digest();
         let stops_any = stopped_any || (self.image == other.image && other.stops_any_digest());

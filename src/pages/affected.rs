@@ -85,7 +85,7 @@ fn parameters(image: &ExposedImage) -> String {
 /// The name of an image, its tags and where it runs. The link leads to its page, with `parameters` added to the address.
 pub(super) fn title(image: &ExposedImage, parameters: &str) -> Markup {
     let reference = image.tags.first().cloned().or(image.digest.map(|digest| digest.to_string()));
-    let name = html! { (ui::abridged(&image.image)) };
+    let name = ui::abridged(&image.image);
     let others = Vec::from_iter(image.tags.iter().filter(|tag| !image.image.ends_with(&format!(":{tag}"))));
     let more = others.len().saturating_sub(NAMED_MAX) as u64 + image.other_tags;
     let content = html! {
@@ -147,7 +147,7 @@ fn report_match(found: &ReportMatch, now_ms: u64) -> Markup {
 
 /// The name of a base, and whether its tag has moved on.
 pub(super) fn base(base: &BaseImage) -> Markup {
-    let name = html! { (ui::abridged(&base.short_name())) };
+    let name = ui::abridged(&base.short_name());
     html! {
         div {
             @match base.repository.as_ref().zip(base.digest) {

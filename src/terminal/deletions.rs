@@ -101,7 +101,7 @@ fn tags(plan: &RetentionPlan) -> String {
 fn frees(plan: &RetentionPlan) -> String {
     let Some(frees) = &plan.frees else { return String::new() };
     if plan.total > 0 && plan.untagged_total > 0 {
-        format!("\nTags and images together: {frees}")
+        format!("\nThe following figures include the tags above. {frees}")
     } else {
         format!(" {frees}")
     }

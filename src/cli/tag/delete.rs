@@ -124,9 +124,9 @@ impl DeleteTags {
                 Some(tag) => say(format_args!(
                     "Within `history`, a rollback restores a tag with the image: `flotilla tag rollback {repository}:{tag}`"
                 )),
-                None => {
-                    say("Within `history`, you can restore it in the web UI, or an administrator with `flotilla undo`.")
-                }
+                None => say(
+                    "Within `history`, you can restore it in the web UI. An administrator can also use `flotilla undo`.",
+                ),
             }
         }
         self.format.report(&json!({ "images": images }))?;

@@ -145,7 +145,7 @@ fn size(inspection: &Inspection) -> Markup {
         0..=PLATFORMS_MAX => platforms.join(", "),
         count => format!("{count} platforms"),
     };
-    ui::stat(label, size, html! { (ui::abridged(&names)) })
+    ui::stat(label, size, ui::abridged(&names))
 }
 
 fn pulls(inspection: &Inspection, now_ms: u64) -> Markup {
