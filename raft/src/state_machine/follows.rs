@@ -59,6 +59,14 @@ pub(super) fn change(state: &mut State<'_>, command: &FollowCommand) -> Applied 
         }
         (None, _) => return outdated(name),
     };
+    // The first document for the site that has taken over carries on the wait, so that `follow resume` can end it. A
+    // backup brings the role before the document, and the notice may arrive before or between the two.
+    if record.document == 0 && matches!(action, FollowAction::Define { .. } | FollowAction::Restore(_)) {
+        let scope = record.scope.clone();
+        for notice in others.extract_if(.., |other| other.is_from_notice() && scope.includes(&other.scope)) {
+            record.role = notice.role;
+        }
+    }
     if others.len() >= FOLLOWS_MAX {
         return conflict(format!("there can be {FOLLOWS_MAX} documents of the kind follow"));
     }
@@ -141,14 +149,6 @@ fn first_record(name: &DocumentName, action: &FollowAction, others: &mut Vec<Fol
             if other.has_taken_over() || other.role == FollowRole::Released {
                 record.standing.lead = other.standing.lead.clone().later(record.standing.lead);
             }
-        }
-    }
-
-    // A document for the site that has taken over carries on the wait, so that `follow resume` can end it.
-    if matches!(action, FollowAction::Define { .. }) {
-        let scope = record.scope.clone();
-        for notice in others.extract_if(.., |other| other.is_from_notice() && scope.includes(&other.scope)) {
-            record.role = notice.role;
         }
     }
 

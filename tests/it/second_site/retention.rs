@@ -172,12 +172,10 @@ fn a_failback_keeps_the_rule_that_was_changed_after_the_failover() -> Result<()>
             push_small(b, "pay/app", tag).await?;
         }
 
-        // Otherwise, the notice of the take-over would race with the import.
-        b.node(0).pause()?;
         a.node(0).restart()?;
         a.wait_ready(SOON).await?;
+        status_says(a, "pushes to ** have stopped").await?;
         succeeds(a, &["import", "--everything", &backup]).await?;
-        b.node(0).resume()?;
         status_when(a, |status| status["state"] == "stopped").await?;
         succeeds(a, &["follow", "resume", "--yes"]).await?;
         catch_up(a, &b.client()).await?;

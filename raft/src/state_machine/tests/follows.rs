@@ -187,6 +187,36 @@ fn a_backup_brings_its_role_unless_the_site_knows_a_later_one() {
 }
 
 #[test]
+fn a_restored_document_replaces_the_notice_of_a_take_over_whenever_that_arrives() {
+    for notice_position in [0, 1] {
+        let mut memory = Memory::default();
+        memory.one(command("level 11"));
+        let records = |memory: &Memory| memory.row::<FollowRecords>(&keys::follows()).unwrap().0;
+        let role = FollowRole::Leading;
+        let saved = SavedRole { scope: scope("**"), role, lead: lead(0), primary: None, clusters: Vec::new() };
+        let notice = FollowAction::GiveWay { scope: scope("**"), caches: FollowScope::default(), to: lead(1) };
+        let mut actions = vec![("follow/other", FollowAction::Restore(saved))];
+        actions.insert(notice_position, ("follow/replica-1", notice));
+        for (name, action) in actions {
+            act(&mut memory, name, 0, action).unwrap();
+        }
+
+        let document = memory.one(command("document follow/other - text")).revision;
+        let caches = FollowScope::default();
+        let first = FirstRole::Following;
+        let define = FollowAction::Define { document, scope: scope("**"), caches, copies_accounts: false, first };
+        let since = records(&memory)[0].since;
+        act(&mut memory, "follow/other", since, define).unwrap();
+        let records = records(&memory);
+        assert_eq!(records.len(), 1, "{records:?}");
+        assert!(
+            matches!(records[0].role, FollowRole::Superseded { .. }) && !records[0].is_from_notice(),
+            "{records:?}"
+        );
+    }
+}
+
+#[test]
 fn every_switch_declares_the_clusters_that_reported_to_the_source() {
     for switch in [FollowAction::TakeOver { above: 0 }, FollowAction::Succeed { number: 1 }] {
         let mut site = Site::new(FirstRole::Following);
