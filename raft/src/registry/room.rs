@@ -35,6 +35,11 @@ impl FreedContent {
     pub fn bytes(&self) -> u64 {
         self.sizes.values().fold(0, |sum, size| sum.saturating_add(*size))
     }
+
+    /// Whether it may have left some out.
+    pub fn is_full(&self) -> bool {
+        self.sizes.len() >= FREED_MAX
+    }
 }
 
 /// What a deletion does for a quota.
@@ -93,18 +98,26 @@ impl Registry {
         Ok(())
     }
 
-    /// Everything that a repository holds, also for its history. Says nothing about quotas.
-    pub fn held_content(&self, repository: &RepositoryName) -> Result<FreedContent, StorageError> {
-        let mut held = FreedContent::default();
+    /// What erasing a repository removes: all that it holds, or only its history if it follows another site. Says nothing
+    /// about quotas.
+    pub fn erased_content(&self, repository: &RepositoryName) -> Result<FreedContent, StorageError> {
+        let keeps_images = self.follow_of(repository)?.is_some();
+        let mut erased = FreedContent::default();
         for space in [Keyspace::Link, Keyspace::Shelf, Keyspace::Manifest, Keyspace::Former] {
+            if keeps_images && space == Keyspace::Manifest {
+                continue;
+            }
             let prefix = keys::repository_prefix(space, repository);
-            for row in self.walk_rows(&prefix).take(FREED_MAX.saturating_sub(held.sizes.len())) {
+            for row in self.walk_rows(&prefix).take(FREED_MAX.saturating_sub(erased.sizes.len())) {
                 let digest = digest_after(&row?.0, prefix.len(), "key of a digest in a repository")?;
-                held.sizes.insert(digest, self.content_size(&digest)?);
-                held.releases.insert(digest, 1);
+                if keeps_images && self.link(repository, &digest)?.is_some_and(|link| link.uses > link.former_uses) {
+                    continue;
+                }
+                erased.sizes.insert(digest, self.content_size(&digest)?);
+                erased.releases.insert(digest, 1);
             }
         }
-        Ok(held)
+        Ok(erased)
     }
 
     /// How much of the freed content other repositories still hold, in bytes.

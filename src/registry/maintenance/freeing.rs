@@ -19,6 +19,9 @@ const INDEXES_MAX: usize = 64;
 /// The most manifests of a whole repository whose size is determined.
 const REPOSITORY_MANIFESTS_MAX: usize = 100_000;
 
+/// The most manifests of a repository whose size a plan determines.
+pub(super) const MEASURED_MAX: usize = 10_000;
+
 /// The most quotas that the text names.
 const NAMED_QUOTAS_MAX: usize = 5;
 
@@ -30,6 +33,8 @@ pub(crate) struct FreedSpace {
     pub(crate) bytes: u64,
     /// The part of `bytes` that other repositories hold; null without the permission `audit`.
     pub(crate) shared_bytes: Option<u64>,
+    /// Whether the deletion is too large to measure. It then frees more.
+    pub(crate) is_partial: bool,
     /// When that leaves the disks at the earliest, in RFC 3339 format. A pull keeps an untagged image for longer.
     pub(crate) freed_at: String,
     /// The quotas that cover its repositories.
@@ -56,6 +61,8 @@ pub(super) struct Freeing {
     content: FreedContent,
     /// The longest time for which one of them keeps it, in milliseconds.
     kept_ms: u64,
+    /// Whether a repository had too many images to measure.
+    is_partial: bool,
 }
 
 impl Freeing {
@@ -88,6 +95,7 @@ impl Maintenance {
             for manifest in registry.walk_manifests(repository).take(REPOSITORY_MANIFESTS_MAX) {
                 all.insert(manifest?.0);
             }
+            freeing.is_partial = all.len() == REPOSITORY_MANIFESTS_MAX;
             registry.add_freed(&rules, repository, &all, &mut freeing.content)?;
             freeing.kept_ms = rules.history_in_ms(repository);
             return self.freed_space(&rules, &freeing);
@@ -110,8 +118,8 @@ impl Maintenance {
 
     /// What erasing a repository with its history frees on the disks. Does blocking I/O.
     pub(super) fn freed_by_erasure(&self, repository: &RepositoryName) -> Result<FreedSpace, StorageError> {
-        let content = self.consensus.registry().held_content(repository)?;
-        self.freed_space(&self.consensus.rules(), &Freeing { content, kept_ms: 0 })
+        let content = self.consensus.registry().erased_content(repository)?;
+        self.freed_space(&self.consensus.rules(), &Freeing { content, ..Freeing::default() })
     }
 
     /// Adds what rules free in a repository. `lost_tags` has the number of tags that each image loses. Does blocking I/O.
@@ -123,12 +131,13 @@ impl Maintenance {
         untagged: &[Untagged],
         freeing: &mut Freeing,
     ) -> Result<(), StorageError> {
+        freeing.is_partial |= lost_tags.len() >= MEASURED_MAX || untagged.len() > MEASURED_MAX;
         let last_due_ms = untagged.iter().map(|one| one.due_ms).max().unwrap_or(0);
         let mut wait_ms = last_due_ms.saturating_sub(self.consensus.agreed_now_ms());
         if !lost_tags.is_empty() {
             wait_ms = wait_ms.max(rules.untagged_after_ms(repository).unwrap_or(0));
         }
-        lost_tags.extend(untagged.iter().map(|one| (one.digest, 0)));
+        lost_tags.extend(untagged.iter().take(MEASURED_MAX).map(|one| (one.digest, 0)));
         self.add_unneeded(rules, repository, lost_tags, wait_ms, freeing)
     }
 
@@ -179,7 +188,8 @@ impl Maintenance {
         });
         let freed_at = to_second(freed_ms.div_ceil(1000));
         let shared_bytes = Some(self.consensus.registry().shared_bytes(&freeing.content)?);
-        Ok(FreedSpace { bytes: freeing.bytes(), shared_bytes, freed_at, quotas: quotas.collect() })
+        let is_partial = freeing.is_partial || freeing.content.is_full();
+        Ok(FreedSpace { bytes: freeing.bytes(), shared_bytes, is_partial, freed_at, quotas: quotas.collect() })
     }
 }
 
@@ -188,6 +198,9 @@ impl fmt::Display for FreedSpace {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.bytes == 0 {
             return write!(out, "This frees no space, because the images stay.");
+        }
+        if self.is_partial {
+            write!(out, "There is too much to measure, so these figures are too small. ")?;
         }
         let time = &self.freed_at;
         match self.shared_bytes.map(|shared| self.bytes.saturating_sub(shared)) {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 
-use super::freeing::Freeing;
-use super::retention::MEASURED_MAX;
+use super::freeing::{Freeing, MEASURED_MAX};
+
 use super::{CollectError, Maintenance};
 use crate::documents::retention::RetentionRules;
 use crate::process::blocking::blocking;

@@ -15,7 +15,7 @@ use flotilla_storage::{Digest, StorageError};
 use uuid::Uuid;
 
 use super::companions::TagRole;
-use super::freeing::{FreedSpace, Freeing};
+use super::freeing::{FreedSpace, Freeing, MEASURED_MAX};
 use super::in_use::{COMMAND_TIMEOUT, InUse, LEADER_TIMEOUT};
 use super::newest::{NewestTags, TagPosition};
 use super::notice::NOTICE;
@@ -38,9 +38,6 @@ pub(super) const FOUND_MAX: usize = 50_000;
 
 /// The most tags that one log entry deletes, because other entries wait while it is applied.
 pub(super) const ONE_ENTRY: usize = 40;
-
-/// The most manifests of a repository whose size is determined.
-pub(super) const MEASURED_MAX: usize = 10_000;
 
 /// The values that the tags of some repositories are about to get; `None` for a tag that will be deleted.
 pub(crate) type PlannedTags = BTreeMap<RepositoryName, BTreeMap<Tag, Option<TagRecord>>>;
@@ -172,8 +169,7 @@ impl Maintenance {
                     Some(kept) => maintenance.untagged(repository, planned, Some(kept), &in_use)?,
                     None => Vec::new(),
                 };
-                let measured = &untagged[..untagged.len().min(MEASURED_MAX)];
-                maintenance.add_expired(planned, repository, manifests, measured, &mut freeing)?;
+                maintenance.add_expired(planned, repository, manifests, &untagged, &mut freeing)?;
                 expired.untagged_total += untagged.len() as u64;
                 let left = limit.saturating_sub(expired.untagged.len());
                 expired.untagged.extend(untagged.into_iter().take(left).map(|one| (repository.clone(), one)));
