@@ -8,7 +8,6 @@ use flotilla_raft::{RepositoryName, WholeState as _};
 use flotilla_storage::StorageError;
 
 use super::freeing::{Freeing, MEASURED_MAX};
-
 use super::{CollectError, Maintenance};
 use crate::documents::retention::RetentionRules;
 use crate::process::blocking::blocking;
