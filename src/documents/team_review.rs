@@ -86,15 +86,15 @@ impl<'a> TeamReview<'a> {
         ))
     }
 
-    /// Why the change must be refused: a team loses the field `owners`, so the rules for `anonymous` that they may have
-    /// written would count without `public: true`.
+    /// Why the change must be refused: a team loses the field `owners`, or returns without it, so the rules for
+    /// `anonymous` that they may have written would count without `public: true`.
     pub(crate) fn unintended_publication(&self) -> Result<Option<String>, StorageError> {
         for Team { name, .. } in self.after.iter().filter(|team| team.owners.is_none()) {
-            if self.before.get(name).is_none_or(|former| former.owners.is_none()) {
+            if self.before.get(name).is_some_and(|former| former.owners.is_none()) {
                 continue;
             }
             let rules = self.kept(DocumentKind::Access, name)?.and_then(|text| AccessRules::parse(&text).ok());
-            if rules.is_some_and(|rules| !rules.granted(&[ANONYMOUS.to_owned()]).is_empty()) {
+            if rules.is_some_and(|rules| !rules.granted(&[ANONYMOUS.to_owned()]).is_empty()) && self.had_owners(name)? {
                 return Ok(Some(format!(
                     "delegations: without `owners`, the rules for anonymous in access/{name} would make its repositories \
                      public: write `owners: []` instead, or remove those rules first"
@@ -102,6 +102,20 @@ impl<'a> TeamReview<'a> {
             }
         }
         Ok(None)
+    }
+
+    /// Whether the last stored delegation with this name has the field `owners`, even if it has been removed since.
+    fn had_owners(&self, team: &str) -> Result<bool, StorageError> {
+        let name = DocumentName::default_of(DocumentKind::Access);
+        let mut before = None;
+        while let Some((revision, version)) = self.registry.document_version(&name, before)? {
+            let rules = version.text.and_then(|text| AccessRules::parse(&text).ok());
+            if let Some(former) = rules.as_ref().and_then(|rules| rules.teams().get(team)) {
+                return Ok(former.owners.is_some());
+            }
+            before = Some(revision);
+        }
+        Ok(false)
     }
 
     /// The warnings about a document that is applied, or deleted if it has no `content`.

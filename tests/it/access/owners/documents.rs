@@ -55,6 +55,28 @@ fn removing_the_owners_of_a_team_makes_nothing_public() -> Result<()> {
 }
 
 #[test]
+fn a_team_that_returns_without_its_owners_makes_nothing_public() -> Result<()> {
+    on_teams(async |_, Staff { root, lead, .. }| {
+        let for_everyone = "{kind: access, name: pay, rules: [{who: [anonymous], may: pull, repositories: [pay/app]}]}";
+        let without_team = TEAMS.replace("  - {name: pay, path: pay, owners: ['group:leads']}\n", "");
+        let without_owners = TEAMS.replace(", owners: ['group:leads']", "");
+        root.apply(&TEAMS.replace("path: pay,", "path: pay, public: true,")).await?;
+        lead.apply(for_everyone).await?;
+        root.apply(TEAMS).await?;
+        root.apply(&without_team).await?;
+        is_refused(root, &without_owners, 400, "owners: []").await?;
+
+        // The rules of a team without owners are an administrator's, and may return.
+        root.apply("{kind: access, name: pay}").await?;
+        root.apply(&without_owners).await?;
+        root.apply(for_everyone).await?;
+        root.apply(&without_team).await?;
+        root.apply(&without_owners).await?;
+        Ok(())
+    })
+}
+
+#[test]
 fn an_owner_can_remove_members_after_a_path_was_taken_away_but_add_none_for_it() -> Result<()> {
     on_teams(async |_, Staff { root, lead, .. }| {
         let members = |who: &str| {
