@@ -20,6 +20,10 @@ use crate::node::auditing::Auditing;
 /// The most repositories in one step, and on one page.
 pub(crate) const REPOSITORIES_MAX: usize = 1000;
 
+/// Ends the mark of a registry that has private cached images. An export that saves the notes of the cache removes it, so an
+/// import can tell that they are missing.
+pub(crate) const NEEDS_NOTES: &str = "-private";
+
 /// The maximum size of a request, in bytes.
 const BODY_MAX: u64 = 512 << 10;
 
@@ -226,8 +230,10 @@ pub(super) async fn get_lineage(
         Some(mark) => registry.has_history(mark)?,
     };
     let restore = registry.restore()?;
+    let state = registry.clone();
+    let suffix = if blocking_http(move || state.has_private_repository()).await? { NEEDS_NOTES } else { "" };
     Ok(web::Json(ClusterLineage {
-        mark: format!("{revision}-{changed_ms}-{}", registry.era_at(revision)?),
+        mark: format!("{revision}-{changed_ms}-{}{suffix}", registry.era_at(revision)?),
         has_mark,
         restored_from: if restore.stage == RestoreStage::Finished { restore.backup } else { None },
         is_incomplete: restore.is_incomplete,

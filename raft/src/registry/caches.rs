@@ -38,6 +38,17 @@ impl Registry {
         Ok(self.visibility(repository)?.is_some_and(|stored| !stored.is_public))
     }
 
+    /// Whether any repository [was private](Self::was_private). Does blocking I/O.
+    pub fn has_private_repository(&self) -> Result<bool, StorageError> {
+        for row in self.walk_rows(&keys::visibilities()) {
+            let (_, value) = row?;
+            if !self.decoded::<UpstreamVisibility>(&value)?.is_public {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Up to `limit` recorded visibilities, of the repositories after `after`.
     pub fn visibilities(
         &self,

@@ -8,9 +8,10 @@ use flotilla_raft::{CacheNotes, RepositoryName, Sighting, UpstreamVisibility};
 use reqwest::{Method, RequestBuilder, StatusCode};
 
 use super::console::Console;
-use super::layout::{BLOB, CACHE_NOTES, Descriptor, Destination, FETCHED, INDEX, Index, PRIVATE_NOTES};
+use super::layout::{BLOB, CACHE_NOTES, Descriptor, Destination, FETCHED, INDEX, Index, MARK, PRIVATE_NOTES};
 use super::store::Archive;
 use crate::api::cache_notes::{CacheNotesPage, NOTES_MAX};
+use crate::api::restore::NEEDS_NOTES;
 use crate::client::api::{self, Failure, Node};
 
 const PATH: &str = "/api/v1/cache-notes";
@@ -92,9 +93,16 @@ pub(super) fn for_import(
     wanted
 }
 
-/// The notes of an export. If they are damaged, all cached repositories count as private.
+/// The notes of an export. If they are damaged, or were left out although a repository was private, all cached repositories count as private.
 pub(super) async fn read(archive: &Archive, index: &Index, console: &dyn Console) -> anyhow::Result<CacheNotes> {
     let Some(entry) = index.manifests.iter().find(|entry| entry.annotations.contains_key(CACHE_NOTES)) else {
+        if index.annotations.get(MARK).is_some_and(|mark| mark.ends_with(NEEDS_NOTES)) {
+            return Ok(all_private(
+                index,
+                "the release that made this export did not record which ones are public",
+                console,
+            ));
+        }
         return Ok(CacheNotes::default());
     };
     let read = async { anyhow::Ok(serde_json::from_slice(&archive.manifest(&entry.digest).await?)?) };
@@ -104,10 +112,15 @@ pub(super) async fn read(archive: &Archive, index: &Index, console: &dyn Console
     };
     // An archive that is away is not damaged.
     archive.has(INDEX).await?;
-    console.warn(&format!("warning: cached images count as private until their upstreams say otherwise: {damage:#}"));
+    Ok(all_private(index, &format!("{damage:#}"), console))
+}
+
+/// Notes that make all cached repositories of an export private. Warns with the reason.
+fn all_private(index: &Index, reason: &str, console: &dyn Console) -> CacheNotes {
+    console.warn(&format!("warning: cached images count as private until their upstreams say otherwise: {reason}"));
     let fetched = index.manifests.iter().filter(|entry| entry.annotations.contains_key(FETCHED));
     let private = fetched.filter_map(|entry| Some((entry.repository()?, UpstreamVisibility::assumed_private())));
-    Ok(CacheNotes { visibilities: private.collect(), sightings: Vec::new() })
+    CacheNotes { visibilities: private.collect(), sightings: Vec::new() }
 }
 
 /// Adds notes to a registry. That must come before their images.

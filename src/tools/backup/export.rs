@@ -24,6 +24,7 @@ use super::store::Archive;
 use super::summary::{self, Contents, Outline};
 use crate::api::blocks::BlockedTags;
 use crate::api::documents::DocumentVersions;
+use crate::api::restore::NEEDS_NOTES;
 use crate::api::status::ClusterStatus;
 use crate::client::api::{self, Node};
 use crate::client::documents;
@@ -174,7 +175,7 @@ impl Export {
         if !self.everything {
             warn_of_unseen(previous, &listing, self.console);
         }
-        let mark = lineage::ask_for_backup(&self.node).await?.mark;
+        let mark = lineage::ask_for_backup(&self.node).await?.mark.trim_end_matches(NEEDS_NOTES).to_owned();
         let is_needed = |blob: (Digest, u64)| !is_stored(&known, blob) && !elsewhere.contains(&blob);
         let needed: Vec<_> = listing.blobs.iter().filter(|(digest, (_, size))| is_needed((**digest, *size))).collect();
         drop(known);

@@ -247,6 +247,46 @@ fn an_upgrade_asks_about_private_images_right_after_an_election() -> Result<()> 
 }
 
 #[test]
+#[ignore = "needs an earlier release"]
+fn an_export_by_the_previous_release_publishes_no_private_images() -> Result<()> {
+    block_on(async {
+        let (origin, origin_token) = start(Vec::new()).await?;
+        let (cache, token) = start(Vec::new()).await?;
+        let image = Image::random(&mut rand::rng(), &[2_000]);
+        origin.client().logged_in("root", &origin_token).push("closed", "v1", &image, Way::Put).await?;
+        let url = &origin.node(0).url;
+        let credentials = cache.folder().join("config.json");
+        fs::write(&credentials, json!({"auths": {url: {"username": "root", "password": origin_token}}}).to_string())?;
+        let upstream =
+            json!({"images": "hub.example/**", "repositories": "hub/**", "url": url, "credentials": credentials});
+        let root = cache.client().logged_in("root", &token);
+        root.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await?;
+        root.manifest("hub/closed", "v1").await?.expect(&[200])?;
+        until_ok(SOON, "the answer is stored", async || {
+            let stored = &root.get("/api/v1/cache-notes").await?.json()["notes"]["visibilities"];
+            ensure!(stored["hub/closed"]["is_public"] == false, "{stored}");
+            Ok(())
+        })
+        .await?;
+
+        let archive = cache.folder().join("archive").display().to_string();
+        let mut cli = tokio::process::Command::new(tools::previous_release()?);
+        cli.args(["export", &archive, "--url", &cache.node(0).url, "--user", &format!("root:{token}")]);
+        let output = cli.output().await?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+        let (other, other_token) = start(Vec::new()).await?;
+        let admin = other.client().logged_in("root", &other_token);
+        admin.apply(&rules("hub/**")).await?;
+        let said = succeeds(&other, &["import", &archive, "--user", &format!("root:{other_token}")]).await?;
+        ensure!(said.contains("cached images count as private"), "{said}");
+        admin.manifest("hub/closed", &image.digest).await?.expect(&[200])?;
+        other.client().manifest("hub/closed", &image.digest).await?.expect(&[401])?;
+        Ok(())
+    })
+}
+
+#[test]
 fn the_way_in_which_an_image_was_fetched_outlasts_a_change_of_the_credentials() -> Result<()> {
     on_registries_with(Options { nodes: 1, auth: true, ..Options::default() }, async |origin, proxy, cache| {
         let root = cache.client().logged_in("root", &add(cache, &["robot", "add", "root", "--group", "admins"]).await?);
