@@ -197,9 +197,9 @@ fn role_problem(status: &FollowStatus, record: &FollowRecord) -> Option<Problem>
         ),
         (FollowState::Leading, _) if reason == BOTH_LEAD => stopped(
             format!("copies nothing: {reason}"),
-            "See `flotilla follow status` at the site that is to follow. It needs a working document for this one, and then \
-             `flotilla follow resume`; with --dry-run, that names what only it has, and how to keep it. If that site is no \
-             longer needed, delete this document",
+            "See `flotilla follow status` at the site that is to follow. It needs a working document for this one, with the \
+             same `repositories`, and then `flotilla follow resume`; with --dry-run, that names what only it has, and how to \
+             keep it. If that site is no longer needed, delete this document",
         ),
         (FollowState::Leading, _) if reason == FOLLOWS_ITSELF => Problem::new(
             ProblemKind::DocumentIneffective,

@@ -123,10 +123,15 @@ impl SiteInfo {
 
     /// Whether the described site takes pushes for any of some repositories, independently of the asking cluster `own`.
     pub(super) fn takes_pushes(&self, own: Uuid, scope: &FollowScope) -> bool {
+        !self.follows_or_is(own) && !self.refuses_pushes(scope)
+    }
+
+    /// Whether the described site refuses pushes for all of some repositories.
+    pub(super) fn refuses_pushes(&self, scope: &FollowScope) -> bool {
         let stopped =
             self.claims().iter().filter(|claim| !matches!(claim.role, ClaimedRole::Leads | ClaimedRole::Joins));
         let stopped = stopped.fold(FollowScope::default(), |all, claim| all.union(&claim.scope));
-        !self.follows_or_is(own) && !stopped.includes(scope)
+        stopped.includes(scope)
     }
 
     /// Whether a `follow` document of the described site leads for any of the repositories.

@@ -160,9 +160,7 @@ impl RoleCheck {
     /// Stores or clears the error that operators see, according to the last answer of the other site.
     async fn store_error(&self, answer: &Result<SiteInfo, FollowError>) -> Result<(), FollowError> {
         let error = match (&self.record.role, answer) {
-            (FollowRole::Leading, Ok(other)) if other.takes_pushes(self.link.own, &self.record.scope) => {
-                Some(BOTH_LEAD.to_owned())
-            }
+            (FollowRole::Leading, Ok(other)) if self.both_take_pushes(other) => Some(BOTH_LEAD.to_owned()),
             (FollowRole::Leading, Ok(other)) if other.cluster == self.link.own && self.is_only_document()? => {
                 Some(FOLLOWS_ITSELF.to_owned())
             }
@@ -188,6 +186,17 @@ impl RoleCheck {
             self.site.act(&self.record, FollowAction::Note { lag, coming: None }).await?;
         }
         Ok(())
+    }
+
+    /// Whether the other site takes pushes for repositories that this one leads. A former primary whose document has fewer
+    /// repositories only gives way for those.
+    fn both_take_pushes(&self, other: &SiteInfo) -> bool {
+        let FollowRecord { scope, primary, .. } = &self.record;
+        if primary.is_some() && other.follows_you {
+            !other.refuses_pushes(scope)
+        } else {
+            other.takes_pushes(self.link.own, scope)
+        }
     }
 
     /// Whether no other document is for the same repositories. Sites that share their documents each have one for

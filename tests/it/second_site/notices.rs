@@ -84,6 +84,23 @@ fn a_primary_with_a_follow_document_only_believes_the_site_that_it_asks() -> Res
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_former_primary_that_only_gives_way_for_some_repositories_is_reported() -> Result<()> {
+    on_sites(async |a, b| {
+        super::bad_days::pair(a, b, "repositories: [team/**, base/**]").await?;
+        succeeds(b, &["follow", "take-over", "--yes"]).await?;
+        status_when(a, |status| status["state"] == "stopped").await?;
+        succeeds(a, &["follow", "resume", "--yes"]).await?;
+        status_when(b, |status| status["error"].is_null()).await?;
+
+        follow(a, b, SCOPE).await?;
+        status_says(b, "both may take pushes").await?;
+        ensure!(upload_status(a, "base/app").await? == 202 && upload_status(a, APP).await? == 403);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_deleted_document_or_one_for_other_repositories_does_not_keep_the_primary_from_stopping() -> Result<()> {
     on_sites(async |a, b| {
         super::bad_days::pair(a, b, SCOPE).await?;
