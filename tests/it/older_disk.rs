@@ -117,3 +117,49 @@ fn a_node_with_an_older_copy_of_its_disk_does_not_count_until_it_is_rebuilt() ->
         .await
     })
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_node_with_changes_that_the_restored_majority_lacks_stops() -> Result<()> {
+    on_own_cluster(async |cluster| {
+        let newest = cluster.leader().await?;
+        let others: Vec<&Node> = cluster.nodes().iter().filter(|node| node.name != newest.name).collect();
+        for node in &others {
+            node.stop().await?;
+            copy(&node.data_dir, &node.data_dir.with_extension("former"))?;
+            node.restart()?;
+            cluster.wait_ready(SOON).await?;
+        }
+        for tag in ["a", "b", "c", "d", "e"] {
+            let image = Image::random(&mut rand::rng(), &[2_000]);
+            let pushed = cluster.client_of(newest).push("app", tag, &image, Way::Put).await?;
+            cluster.client_of(newest).verify(&pushed).await?;
+        }
+        for node in &others {
+            node.kill();
+        }
+        newest.stop().await?;
+
+        for node in &others {
+            fs::remove_dir_all(&node.data_dir)?;
+            fs::rename(node.data_dir.with_extension("former"), &node.data_dir)?;
+            node.restart()?;
+        }
+        until_ok(SOON, "the restored nodes accept pushes", async || {
+            let image = Image::random(&mut rand::rng(), &[2_000]);
+            Ok(cluster.client_of(others[0]).push("app", "new", &image, Way::Put).await.map(drop)?)
+        })
+        .await?;
+
+        newest.restart()?;
+        until_ok(SOON, "the node stops", async || {
+            ensure!(!newest.alive(), "{} runs: {}", newest.name, newest.log_tail());
+            Ok(())
+        })
+        .await?;
+        let log = newest.log();
+        ensure!(log.contains("may have the only copy of some changes") && !log.contains("panicked"), "{log}");
+        // That message would otherwise fail the test.
+        Ok(fs::write(newest.data_dir.with_extension("log"), "")?)
+    })
+}

@@ -75,6 +75,7 @@ impl Consensus {
                 self.called_by_leader();
                 let request: AppendEntriesRequest<TypeConfig> =
                     decode::<AppendForm>(body)?.try_into().map_err(unreadable)?;
+                self.check_same_history(&request)?;
                 self.note_leader_call(request.vote, from.connection);
                 encode(&AppendedForm::from(raft.append_entries(request).await.map_err(stopped)?))
             }
