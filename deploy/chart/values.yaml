@@ -21,8 +21,9 @@ nameOverride: ""
 replicas: 3
 
 # Let a pod wait rather than crowd the nodes: `hosts` spreads them evenly over worker nodes, and `zones` over zones, too, which
-# needs the label topology.kubernetes.io/zone. With `false`, the scheduler only prefers that. See docs/install/operate.md
-strictSpreading: hosts
+# needs the label topology.kubernetes.io/zone. With `false`, the scheduler only prefers that. See docs/install/operate.md.
+# Default: `hosts`, unless Helm finds the registry installed without it
+strictSpreading: null
 
 # Worker nodes and clients in the cluster use the nodes in their own zone first, because clouds charge for traffic between zones. Turn
 # this off if most worker nodes are in one zone: they would leave the other registry nodes idle. See docs/reference/kubernetes.md

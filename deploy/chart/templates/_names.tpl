@@ -146,6 +146,22 @@ could no longer be pulled. An image of another release may not check its kubelet
 {{- end -}}
 {{- end }}
 
+{{/*
+The value strictSpreading, or its default. That never tightens the rule for installed nodes: if their volumes are on one
+worker node, only one pod could be scheduled again.
+*/}}
+{{- define "flotilla.strictSpreading" -}}
+{{- $strict := .Values.strictSpreading -}}
+{{- if kindIs "invalid" $strict -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "flotilla.name" .) -}}
+{{- $strict = empty $installed | ternary "hosts" false -}}
+{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list $installed -}}
+{{- if and (eq .topologyKey "kubernetes.io/hostname") (eq .whenUnsatisfiable "DoNotSchedule") }}{{ $strict = "hosts" }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- $strict -}}
+{{- end }}
+
 {{/* Not empty if the release is a registry. Otherwise, it is only a reporter. */}}
 {{- define "flotilla.isRegistry" -}}
 {{- if not (.Values.reporter).cluster }}true{{ end -}}

@@ -53,7 +53,7 @@ spec:
         {{- if eq .whenUnsatisfiable "DoNotSchedule" }}{{ $own_strict_keys = append $own_strict_keys .topologyKey }}{{ end }}
         - {{ include "flotilla.overlay" (list (dict "labelSelector" $selector) .) | nindent 10 | trim }}
         {{- end }}
-        {{- $strict := toString .Values.strictSpreading }}
+        {{- $strict := include "flotilla.strictSpreading" . }}
         {{- range $key := list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         {{- $is_strict := or (eq $strict "zones") (and (eq $strict "hosts") (eq $key "kubernetes.io/hostname")) }}
         {{- if or (not $.Values.topologySpreadConstraints) (and $is_strict (not (has $key $own_strict_keys))) }}
