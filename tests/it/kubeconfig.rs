@@ -12,7 +12,8 @@ use chaos_tests::cluster::{Cluster, Options};
 use chaos_tests::script;
 use serde_json::{Value, json};
 
-use crate::fixture::flotilla;
+use crate::fixture::{command, flotilla, on_cluster_with};
+use crate::reporters::{PATH, report};
 use crate::stand_in::Proxy;
 
 /// Writes a program that is `flotilla` with these variables.
@@ -70,6 +71,23 @@ async fn a_proxy_in_the_file_is_refused_without_its_password_and_commands_point_
     ensure!(said.contains("cannot use its `kubeconfig`"), "{said}");
     ensure!(log.contains("proxy-url is not supported") && !log.contains("hunter2"), "{log}");
     Ok(())
+}
+
+#[test]
+fn the_report_of_another_cluster_does_not_hide_an_unusable_kubeconfig() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(file.path(), "current-context: gone")?;
+    let options = Options::with_args(["--kubeconfig", &file.path().display().to_string()]);
+    on_cluster_with(Options { nodes: 1, ..options }, async |cluster| {
+        let client = cluster.client();
+        client.apply("{kind: cluster, name: v1}").await?;
+        report(&client, &client.get(PATH).await?.expect(&[200])?.json(), "uid", &["v1"], 200).await?;
+        for arguments in [&["running"][..], &["running", "--cve", "CVE-2026-1234"], &["search", "CVE-2026-1234"]] {
+            let (is_done, said) = command(cluster, arguments).await?;
+            ensure!(!is_done && said.contains("cannot use its `kubeconfig`"), "{arguments:?}: {said}");
+        }
+        Ok(())
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -39,7 +39,9 @@ impl RunningWorkloads {
     pub(super) async fn clusters(&self, only: Option<&str>) -> Result<Vec<Surveyed>, HttpError> {
         let mut reporters = self.reporters.all().await?;
         reporters.retain(|reporter| only.is_none_or(|name| reporter.name.name() == name));
-        if reporters.is_empty() {
+        // A cluster whose `kubeconfig` is unusable counts, too. Otherwise, an answer without it would look complete.
+        let has_own = only.is_none() && (self.is_connected() || self.config.kubeconfig.is_some());
+        if reporters.is_empty() && !has_own {
             if only.is_some() {
                 return Err(HttpError::not_found(
                     Code::Unsupported,
@@ -48,7 +50,7 @@ impl RunningWorkloads {
             }
             self.kubernetes()?;
         }
-        let own = (only.is_none() && self.is_connected()).then_some(Surveyed::Own);
+        let own = has_own.then_some(Surveyed::Own);
         Ok(own.into_iter().chain(reporters.into_iter().map(Surveyed::Reporting)).collect())
     }
 

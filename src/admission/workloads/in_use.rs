@@ -171,9 +171,7 @@ impl RunningWorkloads {
         let mut found = ImagesInUse::default();
         let clusters = match self.clusters(None).await {
             Ok(clusters) => clusters,
-            Err(error) if error.status_code() == StatusCode::NOT_FOUND && self.config.kubeconfig.is_none() => {
-                return None;
-            }
+            Err(error) if error.status_code() == StatusCode::NOT_FOUND => return None,
             Err(error) => return Some(ImagesInUse { warnings: vec![error.message()], ..found }),
         };
         for cluster in clusters {

@@ -160,12 +160,16 @@ impl RunningWorkloads {
     }
 
     fn kubernetes(&self) -> Result<&Kubernetes, HttpError> {
-        let message = if self.config.kubeconfig.is_some() {
-            "this node cannot use its `kubeconfig`: its log says why; correct the file, and restart the node"
-        } else {
-            "the registry is not connected to a Kubernetes cluster: install it with the chart, set `kubeconfig`, or add a reporter"
-        };
-        self.kubernetes.as_ref().ok_or_else(|| HttpError::not_found(Code::Unsupported, message))
+        match &self.kubernetes {
+            Some(kubernetes) => Ok(kubernetes),
+            None if self.config.kubeconfig.is_some() => Err(HttpError::unavailable(
+                "this node cannot use its `kubeconfig`: its log says why; correct the file, and restart the node",
+            )),
+            None => Err(HttpError::not_found(
+                Code::Unsupported,
+                "the registry is not connected to a Kubernetes cluster: install it with the chart, set `kubeconfig`, or add a reporter",
+            )),
+        }
     }
 
     /// What runs, for a change that must not wait long.
