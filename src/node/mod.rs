@@ -240,4 +240,13 @@ impl Node {
             Err(error) => Err(HttpError::bad_request(Code::Unsupported, error.to_string())),
         }
     }
+
+    /// Whether an operator may have to add the key to webhook configurations. The nodes of the Helm chart do it themselves,
+    /// but not in the clusters that only report. Does blocking I/O.
+    pub(crate) fn needs_webhook_key_by_hand(&self) -> bool {
+        let is_only_cluster = || self.documents.clusters(self.consensus.registry()).is_ok_and(|all| all.is_empty());
+        self.config.admission.listen.is_some()
+            && self.config.needs_webhook_key()
+            && (self.config.kubernetes_release.is_none() || !is_only_cluster())
+    }
 }

@@ -532,11 +532,6 @@ impl Config {
         self.auth != Auth::Off && self.admission.callers.is_empty() && self.admission.client_ca.is_none()
     }
 
-    /// Whether an operator has to add that key to the webhook configurations. The nodes of the Helm chart do it themselves.
-    pub(crate) fn needs_webhook_key_by_hand(&self) -> bool {
-        self.admission.listen.is_some() && self.kubernetes_release.is_none() && self.needs_webhook_key()
-    }
-
     /// A pod must answer in whichever family its cluster uses.
     fn with_both_families_in_a_pod(mut self) -> Self {
         if self.kubernetes_release.is_some() {

@@ -432,8 +432,9 @@ fn options(config: &Config, node_id: NodeId, clusters: ClusterIds) -> Options {
 /// Runs the steps that follow the opening of the ports: finds the cluster, catches up, and becomes ready.
 async fn start(node: web::Data<Node>, task: Task) {
     let Node { consensus, config, readiness, .. } = node.get_ref();
+    let checked = node.clone();
     // Completing it would end the pinning for webhooks that were registered without a key.
-    if config.needs_webhook_key_by_hand() {
+    if blocking(move || checked.needs_webhook_key_by_hand()).await.unwrap_or(true) {
         consensus.hold_upgrade("the admission webhooks may have to be registered again", true);
     }
     founding::wait_while_held(consensus).await;

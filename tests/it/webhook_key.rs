@@ -6,10 +6,12 @@ use anyhow::{Context as _, Result, ensure};
 use chaos_tests::client::{Client, Way};
 use chaos_tests::cluster::{Cluster, Options, binary, new_secret};
 use chaos_tests::image::Image;
+use chaos_tests::kubernetes::Kubernetes;
+use chaos_tests::tools;
 use chaos_tests::wait::until_ok;
 use chaos_tests::webhooks::{Hook, pod};
 
-use crate::fixture::{SOON, add, on_cluster_with};
+use crate::fixture::{SOON, add, block_on, command, on_cluster_with};
 
 const DOCUMENTS: &str = "{kind: settings, registry_names: [reg.example]}
 ---
@@ -85,5 +87,27 @@ fn strangers_get_decisions_but_no_digests_and_the_key_outlasts_one_rotation() ->
         root.apply(&format!("{{kind: block, name: b, image: '{IMAGE}', reason: CVE-1, digests: ['{digest}']}}"))
             .await?;
         tells_nothing(false).await
+    })
+}
+
+#[test]
+#[ignore = "needs an earlier release"]
+fn an_upgrade_of_the_chart_asks_about_the_webhooks_of_other_clusters() -> Result<()> {
+    let programs = tools::find(["etcd", "kube-apiserver", "kubectl"])?;
+    let kubernetes = block_on(Kubernetes::start(programs))?;
+    let kubeconfig = kubernetes.kubeconfig().display().to_string();
+    let chart = Options::with_args(["--kubeconfig", &kubeconfig, "--kubernetes-release", "flotilla"]);
+    let former = Options { nodes: 1, auth: true, webhooks: true, binary: Some(tools::previous_release()?), ..chart };
+    on_cluster_with(former, async |cluster| {
+        let password = add(cluster, &["user", "add", "root", "--group", "admins"]).await?;
+        cluster.client().logged_in("root", &password).apply("{kind: cluster, name: edge}").await?;
+        cluster.node(0).stop().await?;
+        cluster.node(0).set_program(&binary()?);
+        cluster.node(0).restart()?;
+        cluster.wait_ready(SOON).await?;
+        let secret = cluster.secret_file().display().to_string();
+        let (is_done, said) = command(cluster, &["cluster", "upgrade", "--secret-file", &secret]).await?;
+        ensure!(!is_done && said.contains("register them again"), "{said}");
+        Ok(())
     })
 }

@@ -61,7 +61,7 @@ pub(super) fn of_state(node: &Node) -> Result<Vec<Problem>, StorageError> {
     if let Some(reason) = node.consensus.upgrade_waits_for() {
         let remedy = "Once all nodes run the new release, `flotilla cluster upgrade` completes it. After that, no node can be downgraded";
         found.push(Problem::new(ProblemKind::UpgradeWaiting, "", format!("an upgrade is under way: {reason}"), remedy));
-        if node.config.needs_webhook_key_by_hand() {
+        if node.needs_webhook_key_by_hand() {
             let message = "once the upgrade is complete, tags are only pinned if the admission webhooks were registered with this release. Otherwise, pods that need a signature or a scan are denied";
             let remedy = "Unless you have done so, register them again with `flotilla policy webhooks`";
             found.push(Problem::new(ProblemKind::UpgradeWaiting, "webhooks", message, remedy));
