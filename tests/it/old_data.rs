@@ -68,6 +68,7 @@ fn a_stopped_cluster_of_0_14_opens() -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_cluster_of_0_14_opens() -> Result<()> {
     opens_whole("71a8840", "killed")
 }

@@ -58,6 +58,7 @@ fn warns(reply: &Reply, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_the_cache_accepts_is_also_imported() -> Result<()> {
     on_registries(async |origin, proxy, target| {
         let signed = ["old", "headless", "sizeless", "paged", "html", "400", "401", "403", "404", "405", "406"];

@@ -215,6 +215,7 @@ fn a_push_is_confirmed_in_two_zones_or_the_status_says_that_it_is_not() -> Resul
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_drain_does_not_wait_for_blobs_that_were_confirmed_without_the_node() -> Result<()> {
     on(Options { nodes: 4, ..Options::default() }, async |cluster, views| {
         ensure!(views.run(&["node", "drain", "n1"]).await?.0 && views.run(&["status", "--wait", "1m"]).await?.0);

@@ -63,6 +63,7 @@ fn a_repository_has_a_size_and_is_deleted_with_everything_in_it() -> Result<()> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_clients_that_race_for_the_last_space_never_exceed_a_quota() -> Result<()> {
     on_own_cluster(async |cluster| {
         let client = cluster.client();

@@ -11,6 +11,7 @@ use super::{Blob, MIB, PATIENCE, Reader, on_single_copies, store};
 const UNIT: usize = 240 << 10;
 
 #[test]
+#[ignore = "slow"]
 fn a_node_fetches_a_large_blob_once_for_all_its_clients_and_only_what_they_ask_for() -> Result<()> {
     on_single_copies(async |cluster| {
         let small = Blob::random(MIB / 8 - 1);

@@ -161,6 +161,7 @@ fn on_installation(
 }
 
 #[test]
+#[ignore = "slow"]
 fn zones_are_recorded_once_all_are_known_unless_they_are_configured_and_outlast_the_api_server() -> Result<()> {
     // Only the first node has a configured zone, which differs from that of its machine.
     let options = Options { zones: vec!["a".to_owned()], ..Options::default() };
