@@ -31,7 +31,9 @@ fn the_manual_describes_every_command_and_option() -> anyhow::Result<()> {
 /// The sections of a command and of its subcommands.
 fn described(name: &str, command: &Command) -> String {
     let about = command.get_long_about().or(command.get_about()).expect("a description").to_string();
-    let mut text = format!("### {name}\n\n") + String::from_iter(about.split("\n\n").map(paragraph)).as_str();
+    let bare_example = format!("Example: `{name}`");
+    let paragraphs = about.split("\n\n").filter(|text| text.trim() != bare_example);
+    let mut text = format!("### {name}\n\n") + String::from_iter(paragraphs.map(paragraph)).as_str();
     let inner = Vec::from_iter(command.get_subcommands().filter(|inner| !inner.is_hide_set()));
     let usage = command.clone().bin_name(name).render_usage().to_string();
     let usage = Vec::from_iter(usage.trim_start_matches("Usage:").lines().map(str::trim)).join("\n");

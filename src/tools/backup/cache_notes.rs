@@ -93,7 +93,7 @@ pub(super) fn for_import(
     wanted
 }
 
-/// The notes of an export. If they are damaged, or were left out although a repository was private, all cached repositories count as private.
+/// The notes of an export. If they are damaged, or missing although they were needed, all cached repositories count as private.
 pub(super) async fn read(archive: &Archive, index: &Index, console: &dyn Console) -> anyhow::Result<CacheNotes> {
     let Some(entry) = index.manifests.iter().find(|entry| entry.annotations.contains_key(CACHE_NOTES)) else {
         if index.annotations.get(MARK).is_some_and(|mark| mark.ends_with(NEEDS_NOTES)) {
