@@ -15,7 +15,7 @@ use actix_web::HttpRequest;
 use actix_web::web::{Data, Payload};
 use bytes::Bytes;
 use flotilla_raft::json::Object;
-use flotilla_raft::{Consensus, Tasks};
+use flotilla_raft::{Consensus, Tasks, WholeState as _};
 use serde::de::DeserializeOwned;
 
 use crate::access::Access;
