@@ -36,8 +36,8 @@ const LIST_MAX: usize = 1000;
 /// How many repositories or tags are read at a time.
 const PAGE: usize = 1000;
 
-/// The most tags, manifests and blobs that are read to measure a path for a list.
-const MEASURED_ROWS_MAX: usize = 50_000;
+/// The most tags, manifests and blobs that one request reads to measure the paths of a list.
+pub(crate) const MEASURED_ROWS_MAX: usize = 50_000;
 
 /// Repositories with their sizes.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -76,20 +76,20 @@ pub(crate) struct SizedPath {
     pub(crate) repositories: u64,
     /// What they hold together without deleted images, in bytes. What they share counts once.
     pub(crate) bytes: u64,
-    /// True if the path is too large to measure for a list, so that it holds more than `bytes`; missing otherwise.
+    /// True if the path is too large to measure for a list, so that `bytes` is the sum of its repositories; missing otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_partial: bool,
+    pub(crate) is_sum: bool,
 }
 
 /// The size of some paths together, for people.
 pub(crate) fn size_of_paths<'a>(paths: impl IntoIterator<Item = &'a SizedPath>) -> String {
     let mut bytes = 0_u64;
-    let mut is_partial = false;
+    let mut is_sum = false;
     for path in paths {
         bytes = bytes.saturating_add(path.bytes);
-        is_partial |= path.is_partial;
+        is_sum |= path.is_sum;
     }
-    if is_partial { format!("Over {}", ByteSize(bytes)) } else { ByteSize(bytes).to_string() }
+    if is_sum { format!("Up to {}", ByteSize(bytes)) } else { ByteSize(bytes).to_string() }
 }
 
 /// What some paths store, and the quotas within them.
@@ -101,8 +101,9 @@ pub(crate) struct PathStorage {
 
 impl PathStorage {
     /// Reads the storage of those paths that the client owns, or of all if it may audit. A quota above a path is left
-    /// out, because it would tell about other repositories. Does blocking I/O.
-    pub(crate) fn of(view: &View, rules: &Rules, paths: &Paths) -> Result<Self, StorageError> {
+    /// out, because it would tell about other repositories. The paths share `rows_max`. Does blocking I/O.
+    pub(crate) fn of(view: &View, rules: &Rules, paths: &Paths, rows_max: usize) -> Result<Self, StorageError> {
+        let rows_max = rows_max / paths.iter().count().max(1);
         let mut storage = Self::default();
         let mut known = Paths::default();
         for path in paths.iter() {
@@ -111,14 +112,10 @@ impl PathStorage {
                 continue;
             }
             let (holders, repositories) = view.holders_in(&name)?;
-            let space = view.space(rules, holders, MEASURED_ROWS_MAX)?;
-            let bytes = space.total.present_bytes();
-            storage.paths.push(SizedPath {
-                path: path.to_owned(),
-                repositories,
-                bytes,
-                is_partial: !space.is_complete,
-            });
+            let space = view.space(rules, holders.clone(), rows_max)?;
+            let is_sum = !space.is_complete;
+            let bytes = if is_sum { view.summed_bytes(&holders)? } else { space.total.present_bytes() };
+            storage.paths.push(SizedPath { path: path.to_owned(), repositories, bytes, is_sum });
             known.insert(path);
         }
         for quota in rules.all_quotas().iter().filter(|quota| known.covers(quota.path())) {
@@ -274,7 +271,7 @@ pub(super) async fn list_repositories(node: web::Data<Node>, request: HttpReques
     let list = blocking_http(move || {
         let now_ms = consensus.now_ms();
         let rules = consensus.rules();
-        let owned = PathStorage::of(&view, &rules, &view.client().teams().paths())?;
+        let owned = PathStorage::of(&view, &rules, &view.client().teams().paths(), MEASURED_ROWS_MAX)?;
         let mut list = match view.everything() {
             Ok(registry) => audited(&registry, &rules, now_ms, after, &wanted, sort)?,
             Err(_) => Repositories { quotas: owned.quotas, ..pullable(&view, now_ms, after, &wanted, sort)? },

@@ -44,28 +44,28 @@ fn described(name: &str, command: &Command) -> String {
     let keys = Config::keys();
     let has_settings = keys.iter().all(|key| command.get_arguments().any(|option| option.get_id() == key.as_str()));
     let is_setting = |option: &Arg| has_settings && keys.iter().any(|key| option.get_id() == key.as_str());
-    let is_own = |option: &&Arg| !is_connection(option) && !is_setting(option) && !is_plain_json(option);
+    let is_own = |option: &&Arg| !is_connection(option) && !is_setting(option) && !is_plain_flag(option);
     text += &options(command.get_arguments().filter(is_own));
     if has_settings {
         text += "Also takes an option for each setting in the [configuration of a node](configuration.md).\n\n";
     }
-    let mut shared = Vec::new();
-    if command.get_arguments().any(is_plain_json) {
-        shared.push("`--json`".to_owned());
-    }
+    let flags = command.get_arguments().filter(|option| is_plain_flag(option));
+    let mut shared = Vec::from_iter(flags.filter_map(Arg::get_long).map(|long| format!("`--{long}`")));
     if command.get_arguments().any(is_connection) {
         shared.push(format!("the {}", link("connection options", CONNECTION)));
     }
-    if !shared.is_empty() {
-        text += &format!("Takes {}.\n\n", shared.join(" and "));
+    match shared.split_last() {
+        None => {}
+        Some((only, [])) => text += &format!("Takes {only}.\n\n"),
+        Some((last, others)) => text += &format!("Takes {} and {last}.\n\n", others.join(", ")),
     }
     text + String::from_iter(inner.iter().map(|inner| described(&format!("{name} {}", inner.get_name()), inner)))
         .as_str()
 }
 
-/// Whether it is `--json`, and its help says nothing that is particular to the command.
-fn is_plain_json(option: &Arg) -> bool {
-    !option.is_hide_set() && option.get_long() == Some("json") && meaning(option) == "Print JSON."
+/// Whether it is `--json` or `--yes`, and its help says nothing that is particular to the command.
+fn is_plain_flag(option: &Arg) -> bool {
+    !option.is_hide_set() && ["Print JSON.", "Do not ask for confirmation."].contains(&meaning(option).as_str())
 }
 
 /// A paragraph of a help text: a command, or prose.

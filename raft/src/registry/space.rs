@@ -7,7 +7,7 @@ use flotilla_storage::{Digest, Keyspace, StorageError};
 
 use super::{Registry, digest_after};
 use crate::names::RepositoryName;
-use crate::records::{FormerManifest, LinkRecord, ManifestRecord};
+use crate::records::{FormerManifest, LinkRecord, ManifestRecord, RepositoryRecord};
 use crate::rules::Rules;
 use crate::state_machine::keys;
 
@@ -92,6 +92,13 @@ impl Registry {
             })?;
         }
         Ok(found)
+    }
+
+    /// What a repository holds without deleted images, in bytes. Reads two rows.
+    pub fn present_bytes(&self, repository: &RepositoryName) -> Result<u64, StorageError> {
+        let record: RepositoryRecord = self.row(&keys::repository(repository))?.unwrap_or_default();
+        let deleted_bytes: u64 = self.row(&keys::dormant_size(repository.as_str()))?.unwrap_or(0);
+        Ok(record.size.bytes.saturating_sub(deleted_bytes))
     }
 
     /// The space of some repositories. Reads up to `rows_max` of their tags, manifests and blobs.

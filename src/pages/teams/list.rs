@@ -72,8 +72,9 @@ fn read(view: &View, rules: &Rules, wanted: &SearchTerms, paging: &Paging) -> Re
     let matching = Vec::from_iter(teams.iter().filter(|team| is_match(team, wanted)));
     let page = paging.find(&matching, |team| team.name.clone());
     let mut rows = Vec::new();
-    for team in page.rows(&matching).iter().copied() {
-        rows.push((team.clone(), TeamStorage::of(view, rules, team)?));
+    let shown = page.rows(&matching);
+    for team in shown.iter().copied() {
+        rows.push((team.clone(), TeamStorage::of(view, rules, team, shown.len())?));
     }
     Ok(TeamList { rows, page, has_teams: !teams.is_empty() })
 }

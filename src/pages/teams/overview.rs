@@ -70,7 +70,7 @@ impl TeamOverview {
             };
             Ok::<_, StorageError>(Some(Self {
                 team: seen.team().clone(),
-                storage: TeamStorage::of(&view, &rules, seen.team())?,
+                storage: TeamStorage::of(&view, &rules, seen.team(), 1)?,
                 pulls: seen.pulls(now_ms)?,
                 members,
                 members_from: origin(access),

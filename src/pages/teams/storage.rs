@@ -5,7 +5,7 @@ use flotilla_raft::rules::{Quota, Rules};
 use flotilla_storage::StorageError;
 use maud::{Markup, html};
 
-use crate::api::repositories::{PathStorage, size_of_paths};
+use crate::api::repositories::{MEASURED_ROWS_MAX, PathStorage, size_of_paths};
 use crate::api::space::QuotaUse;
 use crate::documents::teams::Team;
 use crate::pages::ui;
@@ -23,9 +23,10 @@ pub(super) struct TeamStorage {
 }
 
 impl TeamStorage {
-    /// Does blocking I/O.
-    pub(super) fn of(view: &View, rules: &Rules, team: &Team) -> Result<Self, StorageError> {
-        let PathStorage { paths, quotas } = PathStorage::of(view, rules, &team.paths.outermost())?;
+    /// Measures one of `teams_on_page` teams, which share the work that a request may do. Does blocking I/O.
+    pub(super) fn of(view: &View, rules: &Rules, team: &Team, teams_on_page: usize) -> Result<Self, StorageError> {
+        let rows_max = MEASURED_ROWS_MAX / teams_on_page;
+        let PathStorage { paths, quotas } = PathStorage::of(view, rules, &team.paths.outermost(), rows_max)?;
         let whole = match paths.as_slice() {
             [only] => vec![format!("{}/**", only.path), Quota::for_path(&only.path, 0).repositories],
             _ => Vec::new(),

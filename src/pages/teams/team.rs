@@ -75,14 +75,14 @@ pub(super) async fn show(node: web::Data<Node>, request: HttpRequest) -> Result<
     let content = html! {
         (heading(team))
         div.figures-first { (figures(&overview)) }
-        small {
+        p { small {
             "See what takes the space in "
             @for (number, path) in team.paths.outermost().iter().enumerate() {
                 @if number > 0 { ", " }
                 a href=(addresses::of_storage(path)) { (path) "/" }
             }
             "."
-        }
+        } }
         (ui::tabs("About this team", &tabs, current.label()))
         (body)
     };

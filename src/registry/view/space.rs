@@ -46,7 +46,20 @@ impl View {
         holders: Vec<RepositoryName>,
         rows_max: usize,
     ) -> Result<PathSpace, StorageError> {
-        let may_know = |name: &RepositoryName| self.client.may(Permission::Audit, None) || self.sees(name);
-        self.registry.space(rules, holders.into_iter().filter(may_know), rows_max)
+        self.registry.space(rules, holders.into_iter().filter(|name| self.may_know_size(name)), rows_max)
+    }
+
+    /// The sum of the sizes of some [holders](Self::holders_in) without deleted images, in bytes. What they share counts in
+    /// each, but this is much faster than [`Self::space`].
+    pub(crate) fn summed_bytes(&self, holders: &[RepositoryName]) -> Result<u64, StorageError> {
+        let mut bytes = 0_u64;
+        for name in holders.iter().filter(|name| self.may_know_size(name)) {
+            bytes = bytes.saturating_add(self.registry.present_bytes(name)?);
+        }
+        Ok(bytes)
+    }
+
+    fn may_know_size(&self, repository: &RepositoryName) -> bool {
+        self.client.may(Permission::Audit, None) || self.sees(repository)
     }
 }

@@ -89,7 +89,8 @@ fn every_command_with_json_has_a_row() -> Result<()> {
     let rows = rows()?;
     for section in read("docs/commands.md")?.split("\n### flotilla ").skip(1) {
         let command = section.lines().next().context("a heading")?;
-        let has_json = section.contains("\n| `--json`") || section.contains("\nTakes `--json`");
+        let has_json = section.contains("\n| `--json`")
+            || section.lines().any(|line| line.starts_with("Takes ") && line.contains("`--json`"));
         if has_json && !WITHOUT_ROW.contains(&command) {
             ensure!(rows.iter().any(|row| row.command == command), "add `{command}` to tests/it/surface/script.txt");
         }
