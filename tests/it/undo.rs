@@ -107,6 +107,29 @@ fn retention_is_previewed_and_only_undone_once_the_rule_spares_the_tags() -> Res
 }
 
 #[test]
+fn a_rollback_of_a_deletion_makes_retention_delete_no_other_tag() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        for tag in ["c", "b", "a"] {
+            push_small(cluster, "ci/app", tag).await?;
+        }
+        let file = cluster.folder().join("rules.yaml").display().to_string();
+        std::fs::write(&file, "{kind: retention, rules: [{repositories: ci/app, keep_newest: 2}]}")?;
+        succeeds(cluster, &["apply", "-f", &file, "--yes"]).await?;
+        succeeds(cluster, &["retention", "run"]).await?;
+
+        let (done, said) = command(cluster, &["tag", "rollback", "ci/app:c"]).await?;
+        ensure!(done && said.contains("will do so again unless you change the rule"), "{said}");
+        succeeds(cluster, &["retention", "run"]).await?;
+        ensure!(tags_of(&cluster.client(), "ci/app").await? == ["a", "b"], "the order of pushes has changed");
+
+        succeeds(cluster, &["tag", "delete", "ci/app:b", "--yes"]).await?;
+        let (done, said) = command(cluster, &["tag", "rollback", "ci/app:b"]).await?;
+        ensure!(done && !said.contains("retention"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
 fn a_change_that_history_has_forgotten_is_reported_and_left_alone() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();
