@@ -28,7 +28,11 @@ fn check_twins(events: &Events) -> Result<(), Violation> {
 
 /// A twin gets no calls. The exception is a clone whose original has just been down: it has the same name, so it cannot
 /// be told from a node with a new IP address (ADR 0017). This happens when the end of the faults upgrades all nodes.
+///
+/// The rule only covers copies of members. If a node is copied while it waits to join, either of the two may be admitted.
 fn check_calls_to_twins(events: &Events) -> Result<(), Violation> {
+    let mut members = BTreeSet::new();
+    let mut has_joined = true;
     let mut is_clone = false;
     let mut down_at_ms = BTreeMap::new();
     for (at_ms, event) in events {
@@ -37,8 +41,10 @@ fn check_calls_to_twins(events: &Events) -> Result<(), Violation> {
                 is_clone = fault.kind == Kind::Clone;
                 down_at_ms.clear();
             }
+            Event::Members { members: now, .. } => members.extend(now.all()),
+            Event::TwinStarted(node) => has_joined = members.contains(node),
             Event::Down(node) if is_clone => drop(down_at_ms.insert(*node, *at_ms)),
-            Event::TwinCalled { node, .. } => {
+            Event::TwinCalled { node, .. } if has_joined => {
                 let was_just_down = down_at_ms.get(node).is_some_and(|down_ms| *at_ms <= down_ms + HEARD_WITHIN_MS);
                 if !was_just_down {
                     return broken(*at_ms, "I12: a copy gets none of its original's calls", event.to_string());

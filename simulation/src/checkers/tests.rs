@@ -53,6 +53,16 @@ fn a_twin_must_not_be_called() {
 }
 
 #[test]
+fn only_the_twin_of_a_node_that_has_not_joined_yet_may_be_called() {
+    let may_be_called = |machine| {
+        let called = Event::TwinCalled { node: n(machine), call: flotilla_raft::network::Call::Append };
+        nodes::check(&[(0, members(1, &[1, 2], &[3])), (1, Event::TwinStarted(n(machine))), (2, called)]).is_ok()
+    };
+    assert!(may_be_called(4));
+    assert!(!may_be_called(3));
+}
+
+#[test]
 fn only_a_clone_whose_original_has_just_been_down_may_be_called() {
     let may_be_called = |kind, down, called_ms| {
         let fault = Fault { at_ms: 0, kind, target: Target::Node(1), for_ms: 0, amount: 0 };
