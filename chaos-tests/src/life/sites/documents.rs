@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use reqwest::Method;
 
 use super::site::PairedSite;
+
+/// How often the other site may change the scanner's document under a command.
+const CONFLICTS_MAX: usize = 2;
 
 impl PairedSite {
     /// The text of a document without its comments; `None` if it does not exist.
@@ -19,9 +22,21 @@ impl PairedSite {
     /// Retires the scanner's key, and registers a new one. Returns the document in which that key can log in.
     pub(super) async fn rotate_scanner_key(&self, folder: &Path) -> Result<String> {
         let file = folder.join(format!("scanner-{}.key", rand::random::<u64>()));
-        self.run("scanner retire-key").await?;
-        self.run(&format!("scanner init --key-file {}", file.display())).await?;
+        self.change_scanner("scanner retire-key").await?;
+        self.change_scanner(&format!("scanner init --key-file {}", file.display())).await?;
         Ok(self.document("scanner/default").await?.unwrap_or_default())
+    }
+
+    /// Runs a command, and repeats it if it asks for that because keys have just arrived from the other site.
+    async fn change_scanner(&self, words: &str) -> Result<()> {
+        for _ in 0..CONFLICTS_MAX {
+            let (status, said) = self.attempt(words).await?;
+            if !said.contains("you expected another revision of scanner/default") {
+                ensure!(status == Some(0), "`flotilla {words}` fails at {}: {said}", self.name);
+                return Ok(());
+            }
+        }
+        self.run(words).await.map(drop)
     }
 
     /// For each of these versions of the scanner's document, whether this site knows its key as retired.
