@@ -61,6 +61,7 @@ async fn run(source: &Cluster, target: &Cluster, folder: &Path, images: usize, s
     let (done, said) = flotilla(&arguments).await?;
     ensure!(done, "{said}");
     let before = size(folder)?;
+    let summaries_before = size(&folder.join("summaries"))?;
     let more = (images / 100).max(1);
     push(source, images + 10, images + 10 + more, seed).await?;
     let began = Instant::now();
@@ -71,8 +72,11 @@ async fn run(source: &Cluster, target: &Cluster, folder: &Path, images: usize, s
     let ratio = written as f64 / new as f64;
     println!("{more} new images, {:.1?}: {written} bytes written, {ratio:.2} times their layers", began.elapsed());
     let index = folder.join("index.json").metadata()?.len();
-    // The two copies of the index depend on the number of all images.
-    ensure!((written - index) as f64 / (new as f64) < OVERHEAD_MAX, "{written} bytes for {new}, the index has {index}");
+    // The new index and its summary depend on the number of all images.
+    let summary = size(&folder.join("summaries"))? - summaries_before;
+    ensure!(summary < index, "a summary of {summary} bytes for an index of {index}");
+    let for_images = written - index - summary;
+    ensure!(for_images as f64 / (new as f64) < OVERHEAD_MAX, "{written} bytes for {new}, the index has {index}");
 
     let began = Instant::now();
     let (done, said) = flotilla(&["import", "--url", &target.node(0).url, archive]).await?;
