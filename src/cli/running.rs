@@ -89,7 +89,8 @@ impl RunningCommand {
                 );
             }
             self.query.show(&found, text)?;
-            Ok(if is_complete { success_if_complete(found.warnings.is_empty()) } else { ExitCode::FAILURE })
+            let has_all_clusters = found.complete || found.warnings.is_empty();
+            Ok(if is_complete { success_if_complete(has_all_clusters) } else { ExitCode::FAILURE })
         })
     }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Method};
-use chaos_tests::cluster::Options;
+use chaos_tests::cluster::{Options, binary};
 use serde_json::{Value, json};
 
 use crate::access::on_protected;
@@ -62,6 +62,22 @@ fn retention_only_trusts_a_report_that_was_begun_after_its_plan() -> Result<()> 
 
         root.delete("/api/v1/documents/cluster/v1").await?.expect(&[200])?;
         ensure!(elsewhere.post("/api/v1/retention/run").await?.json()["deleted"] == 2);
+        Ok(())
+    })
+}
+
+#[test]
+fn running_exits_with_3_until_every_cluster_has_reported() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        client.apply("{kind: cluster, name: v1}").await?;
+        let arguments = ["running", "--json", "--url", &cluster.node(0).url];
+        let output = tokio::process::Command::new(binary()?).args(arguments).output().await?;
+        ensure!(output.status.code() == Some(3), "{output:?}");
+
+        report(&client, &client.get(PATH).await?.expect(&[200])?.json(), "uid", &["running"], 200).await?;
+        succeeds(cluster, &["running"]).await?;
+        ensure!(client.get("/api/v1/running").await?.expect(&[200])?.json()["complete"] == true);
         Ok(())
     })
 }

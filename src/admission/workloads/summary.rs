@@ -31,7 +31,10 @@ pub(crate) struct RunningImages {
     /// How many pods run a blocked manifest, also in an ephemeral container. In other clusters, each namespace counts as one.
     #[serde(default)]
     pub(crate) blocked_pods: u64,
-    /// What limits these answers.
+    /// Whether no cluster is silent or left out.
+    #[serde(default)]
+    pub(crate) complete: bool,
+    /// What limits these answers, or needs attention.
     pub(crate) warnings: Vec<String>,
     /// The exceptions of policies that have not ended, but apply to none of the images.
     #[serde(default)]
