@@ -49,7 +49,7 @@ pub(super) async fn models(on: &Installation) -> anyhow::Result<()> {
     say("the chart gives the nodes a helper", on.rolled_out()).await?;
     let upstream = json!({
         "images": "cloud.example/**", "repositories": "models/**", "url": cloud.url,
-        "credentials": "/etc/flotilla/upstreams/config.json",
+        "credentials": "/etc/flotilla/upstreams/config.json", "share_private": true,
     });
     login.client.apply(&json!({"kind": "settings", "upstreams": [upstream]}).to_string()).await?;
     login.client.apply(ACCESS).await?;
