@@ -46,7 +46,7 @@ impl Blobs {
                 Some(hashed) => return Ok(hashed),
                 None => tracing::warn!(%digest, "this node's copy of a blob is damaged; reading it from other nodes"),
             },
-            Ok(None) if self.belongs_here(digest) => self.record_missing(digest, size),
+            Ok(None) if self.belongs_here(digest) => self.record_if_vanished(*digest, size).await,
             Ok(None) => {}
             // Other nodes have copies, so a file that cannot be read is no reason to fail a pull.
             Err(error) => {
@@ -103,22 +103,28 @@ impl Blobs {
     }
 
     /// Counts a file that has disappeared as missing, so that repair fetches it.
-    fn record_missing(&self, digest: &Digest, size: u64) {
-        if self.local_blobs().is_held(digest) {
+    async fn record_if_vanished(&self, digest: Digest, size: u64) {
+        if !self.local_blobs().is_held(&digest) {
+            return;
+        }
+        // The first copy may have arrived just after the attempt to open it, so look again.
+        let blobs = self.clone();
+        if let Ok(Ok(true)) = blocking(move || blobs.note_if_vanished(&digest)).await {
             tracing::warn!(%digest, "this node's copy of a blob is missing; fetching it again");
-            self.local_blobs().record(digest, size, Presence::Missing);
-            self.local_blobs().note_vanished();
+            self.local_blobs().record(&digest, size, Presence::Missing);
         }
     }
 
-    /// Counts a blob as vanished if this node held it and something else has deleted its file. Does blocking I/O.
-    pub(crate) fn note_if_vanished(&self, digest: &Digest) -> Result<(), StorageError> {
+    /// Counts a blob as vanished if this node held it and something else has deleted its file, and returns whether it
+    /// did. Does blocking I/O.
+    pub(crate) fn note_if_vanished(&self, digest: &Digest) -> Result<bool, StorageError> {
         let is_gone = self.local_blobs().is_held(digest) && self.disk().has_no_file(digest);
         // If the state no longer has the blob, garbage collection has just deleted the file.
-        if is_gone && self.consensus().registry().file_blob(digest)?.is_some() {
+        let has_vanished = is_gone && self.consensus().registry().file_blob(digest)?.is_some();
+        if has_vanished {
             self.local_blobs().note_vanished();
         }
-        Ok(())
+        Ok(has_vanished)
     }
 
     /// Streams this node's own copy. Returns `None` if there is no copy, or if it lacks the checksums that `checks`
