@@ -20,7 +20,9 @@ const CHANGED_WITHIN: Duration = Duration::from_secs(400);
 /// Upgrades or installs the chart with this many nodes. Surplus ones are removed after seconds instead of an hour.
 async fn release(on: &Installation, replicas: usize, arguments: &[&str]) -> anyhow::Result<()> {
     let settings = json!({"FLOTILLA_KUBERNETES_REMOVE_AFTER": "20s", "FLOTILLA_RAFT_MAX_VOTERS": 7});
-    on.release("flotilla", &json!({"replicas": replicas, "settings": settings}), arguments).await
+    // Any five of the seven volumes are used again, and three of them may be on one machine.
+    let values = json!({"replicas": replicas, "settings": settings, "strictSpreading": false});
+    on.release("flotilla", &values, arguments).await
 }
 
 async fn scale(on: &Installation, login: &Login, replicas: usize) -> anyhow::Result<()> {
