@@ -300,8 +300,8 @@ pub enum Command {
     UndoIfUnchanged(UnchangedRepository, Vec<UndoStep>),
     /// Does the same as `Undo`, unless the images that would return exceed a quota. From level 9 on.
     UndoAsOwner(Vec<UndoStep>),
-    /// Takes back the last deletion of some tags of one repository: all or none. Unlike `RollBackTag`, it returns each
-    /// tag to its earlier place in the order of pushes. From level 9 on.
+    /// Takes back the last deletion of some tags of one repository: all or none. It returns each tag to its earlier
+    /// place in the order of pushes. From level 9 on.
     RestoreTags(Vec<TagRollback>),
     /// Restores the cluster from a backup. From level 10 on.
     Restore(Box<RestoreAction>),

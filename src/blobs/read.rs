@@ -109,9 +109,13 @@ impl Blobs {
         }
         // The first copy may have arrived just after the attempt to open it, so look again.
         let blobs = self.clone();
-        if let Ok(Ok(true)) = blocking(move || blobs.note_if_vanished(&digest)).await {
-            tracing::warn!(%digest, "this node's copy of a blob is missing; fetching it again");
-            self.local_blobs().record(&digest, size, Presence::Missing);
+        match blocking(move || blobs.note_if_vanished(&digest)).await.flatten() {
+            Ok(true) => {
+                tracing::warn!(%digest, "this node's copy of a blob is missing; fetching it again");
+                self.local_blobs().record(&digest, size, Presence::Missing);
+            }
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%digest, %error, "cannot tell whether this node's copy of a blob is missing"),
         }
     }
 

@@ -89,6 +89,7 @@ impl RunningCommand {
                 );
             }
             self.query.show(&found, text)?;
+            // During an upgrade, the node that answers may not know the field yet.
             let has_all_clusters = found.complete || found.warnings.is_empty();
             Ok(if is_complete { success_if_complete(has_all_clusters) } else { ExitCode::FAILURE })
         })

@@ -23,8 +23,9 @@ pub(crate) fn with_variables(folder: &Path, variables: &str) -> Result<PathBuf> 
     Ok(program)
 }
 
-/// Starts a node with these variables, and this cluster in its kubeconfig. Returns what `flotilla running` says, and its log.
-async fn running(folder: &Path, variables: &str, api_server: Value) -> Result<(String, String)> {
+/// Starts a node with these variables, and this cluster in its kubeconfig. Returns whether `flotilla running` succeeds,
+/// what it says, and the node's log.
+async fn running(folder: &Path, variables: &str, api_server: Value) -> Result<(bool, String, String)> {
     let program = with_variables(folder, variables)?;
     let kubeconfig = folder.join("kubeconfig");
     let config = json!({
@@ -36,8 +37,8 @@ async fn running(folder: &Path, variables: &str, api_server: Value) -> Result<(S
     fs::write(&kubeconfig, config.to_string())?;
     let options = Options::with_args(["--kubeconfig", &kubeconfig.display().to_string()]);
     let cluster = Cluster::start(Options { nodes: 1, binary: Some(program), ..options }).await?;
-    let (_, said) = flotilla(&["running", "--url", &cluster.node(0).url]).await?;
-    Ok((said, cluster.node(0).log()))
+    let (done, said) = flotilla(&["running", "--url", &cluster.node(0).url]).await?;
+    Ok((done, said, cluster.node(0).log()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,9 +57,19 @@ async fn the_api_server_is_asked_directly_whatever_proxy_the_environment_names()
             asked.store(true, Ordering::Relaxed);
             Some(HttpResponse::Ok().json(json!({"items": []})))
         });
-        let (said, _) = running(tempfile::tempdir()?.path(), &variables, json!({"server": api_server.url})).await?;
+        let (_, said, _) = running(tempfile::tempdir()?.path(), &variables, json!({"server": api_server.url})).await?;
         ensure!(was_asked.load(Ordering::Relaxed), "{variables}: {said}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_succeeds_with_a_warning_in_a_cluster_without_webhooks() -> Result<()> {
+    let silent = TcpListener::bind("127.0.0.1:0")?;
+    let api_server = Proxy::start(&format!("http://{}", silent.local_addr()?))?;
+    api_server.now(|_| Some(HttpResponse::Ok().json(json!({"items": []}))));
+    let (done, said, _) = running(tempfile::tempdir()?.path(), "", json!({"server": api_server.url})).await?;
+    ensure!(done && said.contains("the webhooks are not installed"), "{said}");
     Ok(())
 }
 
@@ -67,7 +78,7 @@ async fn a_proxy_in_the_file_is_refused_without_its_password_and_commands_point_
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let address = silent.local_addr()?;
     let api_server = json!({"server": format!("http://{address}"), "proxy-url": format!("http://a:hunter2@{address}")});
-    let (said, log) = running(tempfile::tempdir()?.path(), "", api_server).await?;
+    let (_, said, log) = running(tempfile::tempdir()?.path(), "", api_server).await?;
     ensure!(said.contains("cannot use its `kubeconfig`"), "{said}");
     ensure!(log.contains("proxy-url is not supported") && !log.contains("hunter2"), "{log}");
     Ok(())

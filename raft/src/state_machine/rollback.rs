@@ -9,6 +9,7 @@ use super::quotas::Growth;
 use super::{Applied, State, keys, quotas, sizes, tags, undo};
 use crate::answer::{Outcome, Refusal};
 use crate::command::TagRollback;
+use crate::level;
 use crate::records::{FormerManifest, RepositoryDeletion, TagVersion};
 
 /// What the rollbacks of one command would bring back.
@@ -22,13 +23,21 @@ struct Revival {
     needed: BTreeSet<Digest>,
 }
 
-/// Brings the deleted manifests back and moves the tag: both or neither.
+/// Brings the deleted manifests back and moves the tag: both or neither. If that takes back the tag's deletion, the tag
+/// keeps its place in the order of pushes, so that retention deletes no other tag for it.
 pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applied {
     if let Some(refusal) = refusal(state, rollback, &mut Revival::default())? {
         return Ok(Err(refusal));
     }
     revive_image(state, rollback)?;
-    tags::put(state, &rollback.repository, &rollback.tag, &rollback.digest)?;
+    let TagRollback { repository, tag, digest, .. } = rollback;
+    if state.level()? >= level::RESTORING_ROLLBACKS
+        && let Some((deleted_at, began)) = last_deletion(state, rollback)?
+    {
+        undo::revert(state, repository, tag, deleted_at, began)?;
+    } else {
+        tags::put(state, repository, tag, digest)?;
+    }
     Ok(Ok(Outcome::Done))
 }
 

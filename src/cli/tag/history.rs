@@ -122,10 +122,11 @@ impl Rollback {
         // The rollback is done, so it must not fail for the sake of a warning.
         let earlier = self.node.get(&format!("{}/history?before={}", name.path(), done.revision)).await;
         if let Ok((TagHistory { history }, _)) = earlier
-            && let Some(replaced) = history.first()
-            && Actor::parse(actor::original(&replaced.actor)) == Actor::Retention
+            && let [deletion, deleted, ..] = history.as_slice()
+            && Actor::parse(actor::original(&deletion.actor)) == Actor::Retention
+            && deleted.digest.as_ref() == Some(&done.digest)
         {
-            complain(format!("warning: retention had deleted {name}, and will do so again unless you change the rule"));
+            complain(format!("warning: retention had deleted {name}, and will again unless the rule is changed"));
         }
         Ok(())
     }

@@ -117,7 +117,10 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
     } else {
         change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
     }
-    let is_restoration = step.kind == ActionKind::RestoreTags;
+    let is_restoration = match transitions.as_slice() {
+        [only] if step.kind == ActionKind::RollBackTag => takes_deletion_back(&repository, only).await?,
+        _ => true,
+    };
     let facts = html! {
         p {
             "This changes " (ui::counted(transitions.len() as u64, "tag", "tags")) " of " code { (repository.name().as_str()) } ". "
@@ -224,6 +227,14 @@ async fn newest_version(repository: &Repository, tag: &Tag) -> Result<Option<(u6
     let tag = tag.clone();
     let mut versions = blocking_http(move || repository.tag_history(&tag, None, 1)).await?;
     Ok(versions.pop())
+}
+
+/// Whether a deleted tag returns to its last image.
+async fn takes_deletion_back(repository: &Repository, transition: &TagTransition) -> Result<bool, HttpError> {
+    let repository = repository.clone();
+    let tag = transition.tag.clone();
+    let versions = blocking_http(move || repository.tag_history(&tag, None, 2)).await?;
+    Ok(transition.before.is_none() && versions.get(1).is_some_and(|(_, last)| last.digest == transition.after))
 }
 
 /// Whether any of the images that the tags would point at has been deleted.

@@ -37,8 +37,7 @@ pub(crate) struct RestorableTag {
     pub(crate) revision: u64,
 }
 
-/// Points a tag at the same manifest as at an earlier revision, if the tag meets the condition. If that takes back the
-/// tag's deletion, the tag keeps its place in the order of pushes, so that retention deletes no other tag for it.
+/// Points a tag at the same manifest as at an earlier revision, if the tag meets the condition.
 ///
 /// # Errors
 /// 404 if the tag did not exist at that revision or its image is no longer kept, 410 if the revision is no longer kept.
@@ -76,24 +75,11 @@ pub(crate) async fn roll_back(
 
     let referrers = lost_referrers(oci, &deleted).await?;
     let deleted = deleted.into_iter().map(|(part, _)| part).collect();
-    let is_restoration = last_image_of_deleted_tag(repository, &tag).await? == Some(digest);
     let rollback = TagRollback { repository: repository.name().clone(), tag, digest, condition, deleted, referrers };
-    let command =
-        if is_restoration { Command::RestoreTags(vec![rollback]) } else { Command::RollBackTag(Box::new(rollback)) };
+    let command = Command::RollBackTag(Box::new(rollback));
     let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
     Ok(MovedTag { revision: answer.revision, digest })
-}
-
-/// The manifest that a tag pointed at when it was deleted. `None` if the tag exists.
-async fn last_image_of_deleted_tag(repository: &Repository, tag: &Tag) -> Result<Option<Digest>, HttpError> {
-    let repository = repository.clone();
-    let tag = tag.clone();
-    let versions = blocking_http(move || repository.tag_history(&tag, None, 2)).await?;
-    match versions.as_slice() {
-        [(_, newest), (_, previous)] if newest.digest.is_none() => Ok(previous.digest),
-        _ => Ok(None),
-    }
 }
 
 /// The command that restores deleted tags with their images. It does not count as a push.

@@ -184,6 +184,16 @@ fn restored_tags_have_their_images_and_their_places_in_the_order_of_pushes() {
 }
 
 #[test]
+fn a_rollback_only_keeps_the_place_of_a_tag_if_it_takes_back_its_deletion() {
+    for (level, image, pushed_at) in [(11, "one", 2), (11, "two", 6), (10, "one", 6)] {
+        let mut memory = after(&TWO_DELETED.replace("level 9", &format!("level {level}")));
+        assert_eq!(memory.one(command(&format!("roll-back app a {image} {image}"))).result, Ok(Outcome::Done));
+        let record: TagRecord = memory.row(&keys::tag(&"app".parse().unwrap(), &"a".parse().unwrap())).unwrap();
+        assert_eq!((record.digest, record.pushed_revision()), (digest(image), pushed_at), "level {level}");
+    }
+}
+
+#[test]
 fn no_tag_is_restored_if_one_has_changed_or_their_images_exceed_a_quota_together() {
     let refusal = |obstacle: &str| {
         let mut memory = after(&format!("{TWO_DELETED}; {obstacle}"));
