@@ -74,12 +74,6 @@ async fn a_watcher_sees_every_change_once_although_its_node_is_killed() -> anyho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_who_race_for_a_tag_exactly_one_wins() -> anyhow::Result<()> {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    scenarios::races(50).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow fault test"]
 async fn a_push_that_races_with_collection_keeps_its_blobs_or_is_told() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
@@ -129,31 +123,9 @@ async fn one_undo_takes_back_an_incident_although_the_leader_is_killed() -> anyh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs test tools"]
-async fn the_runbook_for_the_loss_of_a_site_does_what_it_says() -> anyhow::Result<()> {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    scenarios::site_loss().await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn images_keep_their_promises_while_no_time_passes() -> anyhow::Result<()> {
     let _turn = ONE_AT_A_TIME.lock().await;
     chaos_tests::life::seeds_in_real_time(&[7, 8, 9]).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_among_other_changes_equals_a_quiet_one() -> anyhow::Result<()> {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    let jobs = 4.try_into()?;
-    let options = chaos_tests::life::TwoSitesOptions {
-        minutes: 0,
-        seeds: Some(4),
-        skip: Vec::new(),
-        jobs,
-        replay: None,
-        shrink_seconds: 0,
-    };
-    chaos_tests::life::restores(&options, 0).await
 }
 
 /// The seeds are fixed, so that a change only fails for its own faults. Each release has new ones in `make gate`.

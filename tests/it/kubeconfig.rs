@@ -67,8 +67,15 @@ async fn the_api_server_is_asked_directly_whatever_proxy_the_environment_names()
 async fn running_succeeds_with_a_warning_in_a_cluster_without_webhooks() -> Result<()> {
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let api_server = Proxy::start(&format!("http://{}", silent.local_addr()?))?;
-    api_server.now(|_| Some(HttpResponse::Ok().json(json!({"items": []}))));
-    let (done, said, _) = running(tempfile::tempdir()?.path(), "", json!({"server": api_server.url})).await?;
+    api_server.now(|request| {
+        if request.path().contains("webhookconfigurations/") || request.path().contains("configmaps/") {
+            let status = json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404});
+            return Some(HttpResponse::NotFound().json(status));
+        }
+        Some(HttpResponse::Ok().json(json!({"items": []})))
+    });
+    let of_chart = "FLOTILLA_KUBERNETES_RELEASE=flotilla";
+    let (done, said, _) = running(tempfile::tempdir()?.path(), of_chart, json!({"server": api_server.url})).await?;
     ensure!(done && said.contains("the webhooks are not installed"), "{said}");
     Ok(())
 }

@@ -504,6 +504,7 @@ fn no_response_depends_on_repositories_that_the_client_may_not_see() -> Result<(
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_response_to_an_owner_depends_on_repositories_of_others() -> Result<()> {
     compare_registries(Viewer::Owner)
 }

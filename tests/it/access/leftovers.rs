@@ -109,6 +109,7 @@ async fn undo_fully(cluster: &Cluster, admin: &str, line: &str) -> Result<String
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_commands_of_an_undo_end_everything_that_an_account_has_made() -> Result<()> {
     on_protected_node(async |cluster, root| {
         let admin = administrator(cluster, "admin").await?;

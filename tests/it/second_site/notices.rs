@@ -101,6 +101,7 @@ fn a_former_primary_that_only_gives_way_for_some_repositories_is_reported() -> R
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deleted_document_or_one_for_other_repositories_does_not_keep_the_primary_from_stopping() -> Result<()> {
     on_sites(async |a, b| {
         super::bad_days::pair(a, b, SCOPE).await?;

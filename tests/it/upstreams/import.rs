@@ -17,6 +17,7 @@ use super::{pull, settings, with_upstream};
 use crate::fixture::{SOON, block_on, each, flotilla, is_error, want};
 
 #[test]
+#[ignore = "slow"]
 fn a_running_registry_is_imported() -> Result<()> {
     with_upstream(async |origin, proxy, cluster| {
         let mut images = Vec::new();

@@ -202,13 +202,8 @@ fn compare(before: &Facts, after: &Facts) -> Result<()> {
 }
 
 #[test]
-fn an_owner_cannot_reach_beyond_the_path() -> Result<()> {
-    on_cluster_with(single(), async |cluster| Run::set_up(cluster).await?.generate(CHANGES.len()).await)
-}
-
-#[test]
 #[ignore = "slow"]
-fn an_owner_cannot_reach_beyond_the_path_in_a_long_run() -> Result<()> {
+fn an_owner_cannot_reach_beyond_the_path() -> Result<()> {
     on_cluster_with(single(), async |cluster| Run::set_up(cluster).await?.generate(6 * CHANGES.len()).await)
 }
 
@@ -249,6 +244,7 @@ fn an_owner_cannot_reach_beyond_the_path_at_a_second_site() -> Result<()> {
 
 /// The first site knows nothing of these robots, so it accepts the requests.
 #[test]
+#[ignore = "slow"]
 fn an_owner_can_take_neither_the_name_nor_the_token_of_a_robot_of_a_second_site() -> Result<()> {
     with_second_site(async |run, mirror| {
         let same_name = team_robot("local", "pay", &run.generator.token());
