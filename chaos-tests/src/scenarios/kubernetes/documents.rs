@@ -126,13 +126,13 @@ async fn without_documents(on: &Installation, login: &Login) -> anyhow::Result<(
     on.kubectl(&["delete", "configmap", "flotilla-documents"]).await?;
     login.has_problem("documents_refused", "does not exist").await?;
     has_exactly(login, &["policy/nothing", "robot/new"]).await?;
-    // The first release with documents. The token of its robot has ended since.
-    on.helm(&["rollback", "flotilla", "2"]).await?;
-    has_exactly(login, &["settings/default"]).await?;
-    login.has_problem("document_differs", "robot/old").await?;
+    // The release that has declared the leaked robot, whose token has ended since.
+    on.helm(&["rollback", "flotilla", "6"]).await?;
+    has_exactly(login, &["policy/nothing"]).await?;
+    login.has_problem("document_differs", "robot/leaked").await?;
     release(on, &Value::Null).await?;
     login.has_no_problem("document_differs").await?;
-    has_exactly(login, &["settings/default"]).await?;
+    has_exactly(login, &["policy/nothing"]).await?;
     release(on, &json!([])).await?;
     has_exactly(login, &[]).await
 }
