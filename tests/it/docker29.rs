@@ -1,5 +1,7 @@
 //! docker 29 also pulls the attestation of an image. `tests/tools/containerd/docker29` does the same with the same library.
 
+use std::time::SystemTime;
+
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::Way;
@@ -44,7 +46,9 @@ fn docker_pushes_pulls_and_gets_what_only_the_kubelet_pulled_while_the_upstream_
         let image = Image::of(config.to_string().into(), vec![random_bytes(&mut rand::rng(), 20_000)]);
         let attestation = statement("application/vnd.in-toto+json", None)?;
         let signature = statement("application/vnd.dev.sigstore.bundle.v0.3+json", Some(&attestation))?;
-        let disguised = Image::random(&mut rand::rng(), &[2_000]);
+        let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let config = json!({"created": now, "rootfs": {"diff_ids": [sha256(b"")]}});
+        let disguised = Image::of(config.to_string().into(), vec![random_bytes(&mut rand::rng(), 2_000)]);
         for part in [&image, &attestation, &signature, &disguised] {
             origin.client().push("app", &part.digest, part, Way::Put).await?;
         }
@@ -54,7 +58,7 @@ fn docker_pushes_pulls_and_gets_what_only_the_kubelet_pulled_while_the_upstream_
         let client = target.client();
         let url = &target.node(0).url;
         let [here, there] = [url, &origin.node(0).url].map(|url| url.trim_start_matches("http://"));
-        let settings = settings(&proxy.url, "").replace("fresh_for", "min_age: 3d, fresh_for");
+        let settings = settings(&proxy.url, "").replace("fresh_for", "min_age: 3d, age_from: image, fresh_for");
         client.apply(&settings.replace("hub.example", there)).await?;
         let root = target.folder().join("machine");
         let docker = async |images: &[&str]| {

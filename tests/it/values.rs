@@ -69,7 +69,7 @@ fn flawed_documents_of_an_old_release_work_after_an_upgrade_a_rollback_and_a_res
         says(&run(cluster, "apply -f -", FLAWED).await?, &["warning: settings/default", "policy/evil unchanged"])?;
         says(&refusal(cluster, "apply -f -", &FLAWED.replace("works", "other")).await?, &["matches nothing"])?;
         for name in FLAWED_NAMES {
-            run(cluster, &format!("delete {name}"), "").await?;
+            run(cluster, &format!("delete {name} --yes"), "").await?;
             run(cluster, &format!("rollback {name} --to {revision}"), "").await?;
         }
         flawed_documents_work(cluster).await.context("after the rollback")?;

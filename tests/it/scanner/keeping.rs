@@ -74,7 +74,7 @@ fn they_survive_a_switch_of_sites() -> Result<()> {
         follow(&follower, source, "").await?;
         catch_up(&follower, there).await?;
         let (_, said) = command(&follower, &["follow", "check"]).await?;
-        ensure!(said.contains("need the same Secret"), "{said}");
+        ensure!(said.contains("does not trust all of the primary's scanner keys"), "{said}");
         scanner.init(&follower).await?;
         admits(&follower, "v1", ZLIB[0]).await?;
         rescan(&scanner, &follower).await?;

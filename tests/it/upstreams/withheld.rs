@@ -216,11 +216,16 @@ fn an_image_that_runs_is_cached_so_that_it_stays_old_after_its_last_pod() -> Res
         client.apply(&with_cooldown(&proxy.url, "min_age: 7d")).await?;
         // A pull would cache the manifest by itself.
         until_ok(3 * SOON, "the manifest is cached", async || {
-            let stored = client.get("/v2/hub/app/tags/list?stored=true").await?.expect(&[200])?.json();
-            ensure!(stored["tags"] == json!(["v1"]), "{stored}");
+            let stored = client.get("/api/v1/repositories").await?.expect(&[200])?.json();
+            let bytes = stored["repositories"][0]["bytes"].as_u64().unwrap_or(0);
+            ensure!(bytes >= image.manifest.len() as u64, "{stored}");
             Ok(())
         })
-        .await
+        .await?;
+        // A reporter must not choose where a tag points.
+        let stored = client.get("/v2/hub/app/tags/list?stored=true").await?.expect(&[200])?.json();
+        ensure!(stored["tags"] == json!([]), "{stored}");
+        Ok(())
     })
 }
 
