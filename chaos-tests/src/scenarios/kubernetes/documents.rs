@@ -126,7 +126,7 @@ async fn without_documents(on: &Installation, login: &Login) -> anyhow::Result<(
     on.kubectl(&["delete", "configmap", "flotilla-documents"]).await?;
     login.has_problem("documents_refused", "does not exist").await?;
     has_exactly(login, &["policy/nothing", "robot/new"]).await?;
-    // The release that has declared the leaked robot, whose token has ended since.
+    // The release that declared the leaked robot. Its token has since been revoked.
     on.helm(&["rollback", "flotilla", "6"]).await?;
     has_exactly(login, &["policy/nothing"]).await?;
     login.has_problem("document_differs", "robot/leaked").await?;
