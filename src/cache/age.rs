@@ -227,11 +227,15 @@ impl Fetcher {
             }
             let mut longest = None;
             for manifest in manifests {
-                // What is cached counts as old, and so do its other platforms.
-                if registry.manifest(&repository, &manifest)?.is_some() {
+                // What is cached counts as old. But an index with a sighting may have passed by the dates of its other
+                // entries, so an entry without a date counts from that sighting.
+                let first_seen_ms = registry.first_seen_ms(&repository, &manifest)?;
+                if (manifest == digest || first_seen_ms.is_none())
+                    && registry.manifest(&repository, &manifest)?.is_some()
+                {
                     return Ok(Some(ImageAge::Exempt));
                 }
-                if let Some(seen_ms) = registry.first_seen_ms(&repository, &manifest)?
+                if let Some(seen_ms) = first_seen_ms
                     && seen_ms <= now_ms + AHEAD_MAX_MS
                 {
                     longest = longest.max(Some(Duration::from_millis(now_ms.saturating_sub(seen_ms))));

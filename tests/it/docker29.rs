@@ -1,7 +1,5 @@
 //! docker 29 also pulls the attestation of an image. `tests/tools/containerd/docker29` does the same with the same library.
 
-use std::time::SystemTime;
-
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use chaos_tests::client::Way;
@@ -46,9 +44,7 @@ fn docker_pushes_pulls_and_gets_what_only_the_kubelet_pulled_while_the_upstream_
         let image = Image::of(config.to_string().into(), vec![random_bytes(&mut rand::rng(), 20_000)]);
         let attestation = statement("application/vnd.in-toto+json", None)?;
         let signature = statement("application/vnd.dev.sigstore.bundle.v0.3+json", Some(&attestation))?;
-        let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-        let config = json!({"created": now, "rootfs": {"diff_ids": [sha256(b"")]}});
-        let disguised = Image::of(config.to_string().into(), vec![random_bytes(&mut rand::rng(), 2_000)]);
+        let disguised = Image::random(&mut rand::rng(), &[2_000]);
         for part in [&image, &attestation, &signature, &disguised] {
             origin.client().push("app", &part.digest, part, Way::Put).await?;
         }

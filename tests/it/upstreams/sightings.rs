@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use chaos_tests::client::Way;
-use chaos_tests::image::{Image, OCI_LAYER, OCI_MANIFEST};
+use chaos_tests::image::{Image, OCI_INDEX, OCI_LAYER, OCI_MANIFEST};
 use chaos_tests::wait::until_ok;
 use serde_json::json;
 
@@ -51,6 +51,34 @@ fn they_wait_from_their_first_sighting_unless_they_are_released() -> Result<()> 
         for (client, image) in each(cluster).iter().zip(&images) {
             pull(client, "hub/app", image).await?;
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn an_index_of_old_images_does_not_let_an_entry_without_a_date_through() -> Result<()> {
+    with_upstream(async |origin, proxy, cluster| {
+        let old = created("2020-01-01T00:00:00Z");
+        let disguised = created("");
+        let mut entries = Vec::new();
+        for image in [&disguised, &old] {
+            origin.push("app", &image.digest, image, Way::Put).await?;
+            let platform = json!({"os": "linux", "architecture": "amd64"});
+            let size = image.manifest.len();
+            entries
+                .push(json!({"mediaType": OCI_MANIFEST, "digest": image.digest, "size": size, "platform": platform}));
+        }
+        entries[0]["annotations"] =
+            json!({"vnd.docker.reference.type": "attestation-manifest", "vnd.docker.reference.digest": old.digest});
+        let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries});
+        origin.put_manifest("app", "v1", OCI_INDEX, index.to_string().into()).await?.expect(&[201])?;
+
+        let client = cluster.client();
+        client.apply(&settings(&proxy.url, "").replace("fresh_for: 1s", "min_age: 7d, age_from: image")).await?;
+        client.manifest("hub/app", "v1").await?.expect(&[200])?;
+        pull(&client, "hub/app", &old).await?;
+        let said = client.manifest("hub/app", &disguised.digest).await?.expect(&[403])?.text();
+        ensure!(said.contains("was first seen"), "{said}");
         Ok(())
     })
 }
