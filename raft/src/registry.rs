@@ -26,6 +26,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use flotilla_storage::{Digest, Keyspace, PresentRows, StorageError};
+use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
 use crate::clock::ClockHistory;
@@ -33,7 +34,7 @@ use crate::machine::{StateRows, may_block};
 use crate::member::SurplusRecords;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{BlobRecord, LinkRecord, ManifestRecord, Referrer, TagRecord};
-use crate::state_machine::{keys, long_rows};
+use crate::state_machine::{RowSource, keys, long_rows};
 use crate::state_store::AppliedRow;
 use crate::wire::{self, Kind};
 
@@ -67,6 +68,16 @@ const WALK_PAGE: usize = 1000;
 #[derive(Clone)]
 pub struct Registry {
     store: StateRows,
+}
+
+impl RowSource for Registry {
+    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
+        self.row(key)
+    }
+
+    fn first_rows(&self, prefix: &[u8], limit: usize) -> Result<PresentRows, StorageError> {
+        self.stored_rows(prefix, None, limit)
+    }
 }
 
 impl Registry {
@@ -112,7 +123,7 @@ impl Registry {
     ///
     /// The parts of a long row are read one after the other, so the row looks damaged if the state machine replaces it
     /// in the meantime. It is really damaged only if nothing was written during the read.
-    fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
         let mut read = self.row_once(key);
         for _ in 0..REREADS_MAX {
             if !matches!(read, Err(StorageError::Corrupt { .. })) {
@@ -127,19 +138,19 @@ impl Registry {
         read
     }
 
-    fn row_once<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
+    fn row_once<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
         let Some(stored) = self.stored(key)? else { return Ok(None) };
         let whole = long_rows::join(key, stored, |part| self.stored(part))?;
         wire::decode(Kind::Row, &whole).map(Some)
     }
 
     /// Decodes a row that a scan has found; `None` if it has been deleted since.
-    fn scanned<T: serde::de::DeserializeOwned>(&self, key: &[u8], stored: &[u8]) -> Result<Option<T>, StorageError> {
+    fn scanned<T: DeserializeOwned>(&self, key: &[u8], stored: &[u8]) -> Result<Option<T>, StorageError> {
         if wire::is_kind(Kind::LongRow, stored) { self.row(key) } else { self.decoded(stored).map(Some) }
     }
 
     /// Decodes the complete value of a row.
-    fn decoded<T: serde::de::DeserializeOwned>(&self, stored: &[u8]) -> Result<T, StorageError> {
+    fn decoded<T: DeserializeOwned>(&self, stored: &[u8]) -> Result<T, StorageError> {
         self.close_if_damaged(wire::decode(Kind::Row, stored))
     }
 

@@ -121,6 +121,9 @@ pub(crate) struct RolledBack {
     pub(crate) revision: u64,
     /// The manifest that the tag points at now.
     pub(crate) digest: String,
+    /// Says if retention may delete the tag again. The words may change with any release.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Points a tag at the same manifest as at an earlier revision. If its image was deleted since, it is restored.
@@ -153,8 +156,10 @@ pub(super) async fn roll_back_tag(
     let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object(Rollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("expected {{\"revision\": N}}: {error}")))?;
-    let MovedTag { revision, digest } = roll_back(&node, &request, &repository, tag, revision, condition).await?;
-    Ok(at_revision(revision, Freshness::Current, &RolledBack { revision, digest: digest.to_string() }))
+    let MovedTag { revision, digest, warning } =
+        roll_back(&node, &request, &repository, tag, revision, condition).await?;
+    let done = RolledBack { revision, digest: digest.to_string(), warnings: Vec::from_iter(warning) };
+    Ok(at_revision(revision, Freshness::Current, &done))
 }
 
 /// Points a tag at the same manifest as at a revision. The route must need the permission `manage` for the repository.

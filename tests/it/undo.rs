@@ -118,7 +118,7 @@ fn a_rollback_of_a_deletion_makes_retention_delete_no_other_tag() -> Result<()> 
         succeeds(cluster, &["retention", "run"]).await?;
 
         let (done, said) = command(cluster, &["tag", "rollback", "ci/app:c"]).await?;
-        ensure!(done && said.contains("will again unless the rule is changed"), "{said}");
+        ensure!(done && said.contains("the same rule would delete it again"), "{said}");
         succeeds(cluster, &["retention", "run"]).await?;
         ensure!(tags_of(&cluster.client(), "ci/app").await? == ["a", "b"], "the order of pushes has changed");
 

@@ -11,7 +11,7 @@ use crate::cursor::Place;
 use crate::names::{RepositoryName, Tag};
 use crate::records::{Change, Changed, FormerManifest, ManifestRecord, TagVersion};
 use crate::state_machine::journal::{CHANGES, REQUESTS, envelopes, leading_parts};
-use crate::state_machine::keys;
+use crate::state_machine::{keys, undone_deletion};
 use crate::state_store::AppliedRow;
 
 /// How many rows of changes one scan reads. Each row contains up to about twenty changes.
@@ -54,6 +54,17 @@ impl Registry {
         let rows = self.stored_rows(&prefix, after.as_deref(), limit)?;
         let version = |(key, value): (Vec<u8>, Vec<u8>)| Ok((keys::revision_of_version(&key)?, self.decoded(&value)?));
         rows.into_iter().map(version).collect()
+    }
+
+    /// Whether a rollback to this manifest would return a tag to its place in the order of pushes. If not, it counts as
+    /// a push.
+    pub fn rollback_keeps_place(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        digest: &Digest,
+    ) -> Result<bool, StorageError> {
+        Ok(undone_deletion(self, self.level()?, repository, tag, digest)?.is_some())
     }
 
     /// Whether a tag pointed at a manifest of its repository at this revision or earlier. This is known at least until

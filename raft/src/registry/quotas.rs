@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use flotilla_storage::{Digest, StorageError};
-use serde::de::DeserializeOwned;
 
 use super::Registry;
 use crate::answer::Refusal;
@@ -13,13 +12,7 @@ use crate::records::LinkRecord;
 use crate::rules::{Quota, Rules};
 use crate::state_machine::keys;
 use crate::state_machine::quota_counts::{QuotaCount, Usage, usage};
-use crate::state_machine::quotas::{self, Growth, QuotaContent, RowSource};
-
-impl RowSource for Registry {
-    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        self.row(key)
-    }
-}
+use crate::state_machine::quotas::{self, Growth, QuotaContent};
 
 impl Registry {
     /// What the repositories of a quota hold.

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_storage::planted::Bug;
 use flotilla_storage::{Digest, StorageError};
-use serde::de::DeserializeOwned;
 
 use super::quota_counts::{CountedDigest, QuotaCount};
+use super::reader::RowSource;
 use super::state::State;
 use super::{keys, read_only, sizes};
 use crate::records::{LinkRecord, ManifestRecord, RepositoryRecord};
@@ -24,18 +24,6 @@ const SIGNATURES_ROOM: u64 = 16 << 20;
 
 /// The largest blob or manifest that may exceed a quota as a part of a signature, in bytes.
 const SIGNATURE_MAX: u64 = 256 << 10;
-
-/// Where the rows are read: in apply, or in the applied state of a node.
-pub(crate) trait RowSource {
-    /// Reads and decodes a row.
-    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError>;
-}
-
-impl RowSource for State<'_> {
-    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        self.get(key)
-    }
-}
 
 /// What repositories are about to need in addition.
 #[derive(Clone, Default)]

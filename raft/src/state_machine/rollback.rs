@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::quotas::Growth;
-use super::{Applied, State, keys, quotas, sizes, tags, undo};
+use super::{Applied, RowSource, State, keys, quotas, sizes, tags, undo};
 use crate::answer::{Outcome, Refusal};
 use crate::command::TagRollback;
 use crate::level;
-use crate::records::{FormerManifest, RepositoryDeletion, TagVersion};
+use crate::names::{RepositoryName, Tag};
+use crate::records::{FormerManifest, RepositoryDeletion, TagRecord, TagVersion};
 
 /// What the rollbacks of one command would bring back.
 #[derive(Default)]
@@ -31,9 +32,7 @@ pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applie
     }
     revive_image(state, rollback)?;
     let TagRollback { repository, tag, digest, .. } = rollback;
-    if state.level()? >= level::RESTORING_ROLLBACKS
-        && let Some((deleted_at, began)) = last_deletion(state, rollback)?
-    {
+    if let Some((deleted_at, began)) = undone_deletion(state, state.level()?, repository, tag, digest)? {
         undo::revert(state, repository, tag, deleted_at, began)?;
     } else {
         tags::put(state, repository, tag, digest)?;
@@ -49,9 +48,10 @@ pub(super) fn restore_all(state: &mut State<'_>, rollbacks: &[TagRollback]) -> A
         if let Some(refusal) = refusal(state, rollback, &mut revival)? {
             return Ok(Err(refusal));
         }
-        let Some((deleted_at, began)) = last_deletion(state, rollback)? else {
-            let repository = rollback.repository.clone();
-            return Ok(Err(Refusal::ConditionFailed { repository, tag: rollback.tag.clone(), current: None }));
+        let TagRollback { repository, tag, digest, .. } = rollback;
+        let Some((deleted_at, began)) = last_deletion(state, repository, tag, digest)? else {
+            let repository = repository.clone();
+            return Ok(Err(Refusal::ConditionFailed { repository, tag: tag.clone(), current: None }));
         };
         checked.push((rollback, deleted_at, began));
     }
@@ -62,14 +62,30 @@ pub(super) fn restore_all(state: &mut State<'_>, rollbacks: &[TagRollback]) -> A
     Ok(Ok(Outcome::Done))
 }
 
+/// The [`last_deletion`] that a rollback takes back; `None` if the rollback counts as a push.
+pub(crate) fn undone_deletion(
+    rows: &impl RowSource,
+    level: u32,
+    repository: &RepositoryName,
+    tag: &Tag,
+    digest: &Digest,
+) -> Result<Option<(u64, u64)>, StorageError> {
+    if level < level::RESTORING_ROLLBACKS { Ok(None) } else { last_deletion(rows, repository, tag, digest) }
+}
+
 /// The revision at which a tag was deleted, and the one at which the version before that began. `None` unless the
-/// deletion is the tag's newest change, and took it from the manifest of the rollback.
-fn last_deletion(state: &State<'_>, rollback: &TagRollback) -> Result<Option<(u64, u64)>, StorageError> {
-    let rows = state.scan_some(&keys::history(&rollback.repository, &rollback.tag), None, 2)?;
-    let [(newest, _), (previous, _)] = rows.as_slice() else { return Ok(None) };
-    let is_deleted = !state.exists(&keys::tag(&rollback.repository, &rollback.tag))?;
-    let version: Option<TagVersion> = state.get(previous)?;
-    if !is_deleted || version.and_then(|version| version.digest) != Some(rollback.digest) {
+/// deletion is the tag's newest change, and took it from this manifest.
+fn last_deletion(
+    rows: &impl RowSource,
+    repository: &RepositoryName,
+    tag: &Tag,
+    digest: &Digest,
+) -> Result<Option<(u64, u64)>, StorageError> {
+    let versions = rows.first_rows(&keys::history(repository, tag), 2)?;
+    let [(newest, _), (previous, _)] = versions.as_slice() else { return Ok(None) };
+    let current: Option<TagRecord> = rows.read(&keys::tag(repository, tag))?;
+    let version: Option<TagVersion> = rows.read(previous)?;
+    if current.is_some() || version.and_then(|version| version.digest) != Some(*digest) {
         return Ok(None);
     }
     Ok(Some((keys::revision_of_version(newest)?, keys::revision_of_version(previous)?)))

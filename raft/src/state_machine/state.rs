@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-use super::{ClusterLayout, Reader, keys, long_rows};
+use super::{ClusterLayout, Reader, RowSource, keys, long_rows};
 use crate::actor::{self, Actor};
 use crate::answer::Refusal;
 use crate::command::Proposal;
@@ -531,5 +531,15 @@ impl<'a> State<'a> {
     /// The writes of the chunk, to be stored in one atomic batch.
     pub(crate) fn into_rows(self) -> Rows {
         self.writes.into_iter().collect()
+    }
+}
+
+impl RowSource for State<'_> {
+    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
+        self.get(key)
+    }
+
+    fn first_rows(&self, prefix: &[u8], limit: usize) -> Result<PresentRows, StorageError> {
+        self.scan_some(prefix, None, limit)
     }
 }

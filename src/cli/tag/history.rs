@@ -1,7 +1,6 @@
 //! `flotilla tag history` and `tag rollback`: the earlier images of a tag.
 
 use anyhow::Context as _;
-use flotilla_raft::{Actor, actor};
 use flotilla_storage::Digest;
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder};
@@ -118,15 +117,8 @@ impl Rollback {
         let response = self.node.send(Method::POST, &format!("{}/rollback", name.path()), fill).await;
         let done: RolledBack = response.map_err(|error| if_unknown_host(error, &name))?.json().await?;
         self.format.show(&done, |done| format!("{name} now points at {} (revision {})", done.digest, done.revision))?;
-
-        // The rollback is done, so it must not fail for the sake of a warning.
-        let earlier = self.node.get(&format!("{}/history?before={}", name.path(), done.revision)).await;
-        if let Ok((TagHistory { history }, _)) = earlier
-            && let [deletion, deleted, ..] = history.as_slice()
-            && Actor::parse(actor::original(&deletion.actor)) == Actor::Retention
-            && deleted.digest.as_ref() == Some(&done.digest)
-        {
-            complain(format!("warning: retention had deleted {name}, and will again unless the rule is changed"));
+        for warning in &done.warnings {
+            complain(format!("warning: {warning}"));
         }
         Ok(())
     }

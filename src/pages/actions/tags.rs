@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_raft::{Actor, Condition, Tag, TagChange, TagVersion, actor};
+use flotilla_raft::{Condition, Tag, TagChange};
 use flotilla_storage::{Digest, StorageError};
 use maud::{Markup, html};
 
@@ -118,7 +118,7 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
         change_tags(step.node, step.request, changes(&repository, &transitions), true).await?;
     }
     let is_restoration = match transitions.as_slice() {
-        [only] if step.kind == ActionKind::RollBackTag => takes_deletion_back(&repository, only).await?,
+        [only] if step.kind == ActionKind::RollBackTag => keeps_place(&repository, only).await?,
         _ => true,
     };
     let facts = html! {
@@ -145,11 +145,10 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
         {
             plan.warnings.push(format!("the earlier image of {tag} is blocked, so it cannot be pulled"));
         }
-        if is_restoration
-            && let Some((_, deletion)) = newest_version(&repository, tag).await?
-            && Actor::parse(actor::original(&deletion.actor)) == Actor::Retention
-        {
-            plan.warnings.push(format!("retention has deleted {tag}, and will do so again unless you change the rule"));
+        if is_restoration {
+            let repository = repository.clone();
+            let tag = tag.clone();
+            plan.warnings.extend(blocking_http(move || repository.retention_warning(&tag)).await?);
         }
     }
     Ok(plan)
@@ -215,26 +214,26 @@ async fn returns(step: &ActionStep<'_>, repository: &Repository) -> Result<Vec<T
         if step.unchanged_tag(repository, &tag).await?.is_some() {
             return Err(HttpError::conflict(format!("{repository}:{tag} exists, so there is nothing to restore")));
         }
-        let deleted_at = newest_version(repository, &tag).await?.map_or(0, |(revision, _)| revision);
+        let deleted_at = last_changed_at(repository, &tag).await?;
         transitions.push(return_to(step, repository, tag, None, deleted_at.saturating_sub(1)).await?);
     }
     Ok(transitions)
 }
 
-/// The last change of a tag, with its revision; `None` if it is no longer kept.
-async fn newest_version(repository: &Repository, tag: &Tag) -> Result<Option<(u64, TagVersion)>, HttpError> {
+/// The revision of the last change of a tag; 0 if that is no longer kept.
+async fn last_changed_at(repository: &Repository, tag: &Tag) -> Result<u64, HttpError> {
     let repository = repository.clone();
     let tag = tag.clone();
-    let mut versions = blocking_http(move || repository.tag_history(&tag, None, 1)).await?;
-    Ok(versions.pop())
+    let versions = blocking_http(move || repository.tag_history(&tag, None, 1)).await?;
+    Ok(versions.first().map_or(0, |(revision, _)| *revision))
 }
 
-/// Whether a deleted tag returns to its last image.
-async fn takes_deletion_back(repository: &Repository, transition: &TagTransition) -> Result<bool, HttpError> {
+/// Whether a rollback returns its tag to its place in the order of pushes.
+async fn keeps_place(repository: &Repository, transition: &TagTransition) -> Result<bool, HttpError> {
+    let Some(digest) = transition.after else { return Ok(false) };
     let repository = repository.clone();
     let tag = transition.tag.clone();
-    let versions = blocking_http(move || repository.tag_history(&tag, None, 2)).await?;
-    Ok(transition.before.is_none() && versions.get(1).is_some_and(|(_, last)| last.digest == transition.after))
+    blocking_http(move || repository.rollback_keeps_place(&tag, &digest)).await
 }
 
 /// Whether any of the images that the tags would point at has been deleted.

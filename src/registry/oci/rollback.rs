@@ -26,6 +26,8 @@ pub(crate) struct MovedTag {
     pub(crate) revision: u64,
     /// The manifest that the tag points at now.
     pub(crate) digest: Digest,
+    /// Says if retention may delete the tag again.
+    pub(crate) warning: Option<String>,
 }
 
 /// A deleted tag that is to be restored.
@@ -75,11 +77,17 @@ pub(crate) async fn roll_back(
 
     let referrers = lost_referrers(oci, &deleted).await?;
     let deleted = deleted.into_iter().map(|(part, _)| part).collect();
+    let reader = repository.clone();
+    let moved = tag.clone();
+    let warning = blocking_http(move || {
+        if reader.rollback_keeps_place(&moved, &digest)? { reader.retention_warning(&moved) } else { Ok(None) }
+    })
+    .await?;
     let rollback = TagRollback { repository: repository.name().clone(), tag, digest, condition, deleted, referrers };
     let command = Command::RollBackTag(Box::new(rollback));
     let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
-    Ok(MovedTag { revision: answer.revision, digest })
+    Ok(MovedTag { revision: answer.revision, digest, warning })
 }
 
 /// The command that restores deleted tags with their images. It does not count as a push.

@@ -21,6 +21,18 @@ impl Repository {
         Ok(versions)
     }
 
+    /// Whether a rollback to this manifest would return a tag to its place in the order of pushes.
+    pub(crate) fn rollback_keeps_place(&self, tag: &Tag, digest: &Digest) -> Read<bool> {
+        self.registry.rollback_keeps_place(self.name(), tag, digest)
+    }
+
+    /// The warning for a deleted tag that returns to its place in the order of pushes, if retention has deleted it.
+    pub(crate) fn retention_warning(&self, tag: &Tag) -> Read<Option<String>> {
+        let newest = self.tag_history(tag, None, 1)?.pop();
+        let deletion = newest.filter(|(_, version)| Actor::parse(actor::original(&version.actor)) == Actor::Retention);
+        Ok(deletion.map(|_| format!("retention has deleted {tag}, and the same rule would delete it again")))
+    }
+
     /// The tag that a manifest has lost last, unless that may be in a part of the history that the client may not see.
     pub(crate) fn last_tag(&self, digest: &Digest) -> Read<Option<Tag>> {
         if self.history_hidden_until()? > 0 { Ok(None) } else { self.registry.last_tag(self.name(), digest) }

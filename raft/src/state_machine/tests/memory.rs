@@ -9,8 +9,7 @@ use uuid::Uuid;
 use super::preconditions::assert_unchanged;
 use crate::answer::Answer;
 use crate::command::{Command, Proposal};
-use crate::state_machine::quotas::RowSource;
-use crate::state_machine::{ClusterLayout, Reader, Requests, State, apply, decide, load_rules};
+use crate::state_machine::{ClusterLayout, Reader, Requests, RowSource, State, apply, decide, load_rules};
 use crate::wire::{self, Kind};
 
 #[derive(Default)]
@@ -38,6 +37,10 @@ impl Reader for Memory {
 impl RowSource for Memory {
     fn read<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
         Ok(self.row(key))
+    }
+
+    fn first_rows(&self, prefix: &[u8], limit: usize) -> Result<PresentRows, StorageError> {
+        self.scan(prefix, None, limit)
     }
 }
 

@@ -34,7 +34,12 @@ fn restored_tags_bring_their_images_back_and_keep_their_place_for_retention() ->
         let kept = tags_of(root, "pay/ci").await?;
         ensure!(kept == ["b3", "b4"], "{kept:?}");
         let page = admin.page("/ui/actions/restore-tags/pay/ci?tags=b1", 200).await?;
-        ensure!(page.contains("will do so again unless you change the rule"), "{page}");
+        ensure!(page.contains("the same rule would delete it again"), "{page}");
+
+        let history = root.get("/api/v1/repositories/pay/ci/tags/b1/history").await?.expect(&[200])?.json();
+        let restored_at = &history["history"][1]["revision"];
+        let page = admin.page(&format!("/ui/actions/roll-back-tag/pay/ci?tag=b1&revision={restored_at}"), 200).await?;
+        ensure!(page.contains("as old as it was before") && page.contains("would delete it again"), "{page}");
         Ok(())
     })
 }
