@@ -203,6 +203,11 @@ impl World {
             let command = ["reporter", "run", "--cluster", REMOTE, "--kubeconfig", &kubeconfig, "--once"];
             // It is refused as outdated if the running reporter overtakes it.
             until_ok(SOON, "a report is accepted", async || self.registry.run(&command, "").await).await?;
+            // The other nodes would take up to a second to hear of an unchanged report. For the list, they ask at once.
+            let cluster = &self.registry.cluster;
+            for node in cluster.nodes() {
+                cluster.client_of(node).get("/api/v1/clusters").await?.expect(&[200])?;
+            }
         }
         self.has_unreported_pod = false;
         Ok(())
