@@ -1,6 +1,5 @@
 //! One of three nodes runs the program of another architecture.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,18 +7,15 @@ use anyhow::ensure;
 
 use super::load::Load;
 use crate::checkers::Outage;
-use crate::cluster::{Cluster, Options, binary};
+use crate::cluster::{Cluster, Node, Options, binary};
 use crate::history::longest_gap;
-use crate::wait::until;
+use crate::wait::{until, until_ok};
 use crate::workload::Pushes;
 
 const WORKERS: usize = 2;
 
 /// An emulated node is slow.
 const WITHIN: Duration = Duration::from_secs(120);
-
-/// How often the leader is killed at most, until both programs have been leaders.
-const KILLS_MAX: usize = 30;
 
 /// Pushes that must succeed after each kill.
 const CONTINUED: usize = 10;
@@ -38,6 +34,7 @@ pub async fn mixed(other: &Path, seed: u64) -> anyhow::Result<()> {
 
 async fn run(cluster: &Cluster, other: &Path, seed: u64) -> anyhow::Result<()> {
     switch(cluster, other).await?;
+    elect_first(cluster).await?;
     let load = Load::start(cluster, seed, WORKERS, Pushes::PACE);
     let history = &load.history;
     let continues = async |from| {
@@ -45,23 +42,18 @@ async fn run(cluster: &Cluster, other: &Path, seed: u64) -> anyhow::Result<()> {
         until(WITHIN, "pushes continue", is_enough).await
     };
     let mut outages = Vec::new();
-    let mut kinds = BTreeSet::new();
-    while kinds.len() < 2 {
-        ensure!(outages.len() < KILLS_MAX, "all {KILLS_MAX} leaders ran {kinds:?}");
+    for (kind, is_first) in [("the other program", true), ("this machine's program", false)] {
         continues(history.now()).await?;
         let leader = cluster.leader().await?;
+        ensure!((leader.name == cluster.node(0).name) == is_first, "the leader {} does not run {kind}", leader.name);
         let from = history.now();
-        let kind = if leader.name == cluster.node(0).name { "the other program" } else { "this machine's program" };
-        // After a silence, the node with the shortest times wins. After a crash, the same one would win each time.
-        leader.pause()?;
-        continues(history.now()).await?;
         leader.kill();
+        continues(history.now()).await?;
         let gap = longest_gap(&history.snapshot(), from, history.now());
         println!("killed the leader {}, which ran {kind}: {gap:.2?} without an acknowledged push", leader.name);
         leader.restart()?;
         cluster.wait_ready(WITHIN).await?;
         outages.push(Outage { node: leader.name.clone(), from, until: history.now() });
-        kinds.insert(kind);
     }
     load.end(cluster, &outages).await?;
     cluster.checksums_agree(&cluster.client(), WITHIN).await?;
@@ -70,6 +62,20 @@ async fn run(cluster: &Cluster, other: &Path, seed: u64) -> anyhow::Result<()> {
     switch(cluster, &binary()?).await?;
     println!("this machine's program finds the same checksum in the data of the other one");
     Ok(())
+}
+
+/// Makes the first node the leader. The others restart together, and then the node with the shortest times wins.
+async fn elect_first(cluster: &Cluster) -> anyhow::Result<()> {
+    let others = &cluster.nodes()[1..];
+    until_ok(WITHIN, "the first node leads", async || {
+        others.iter().for_each(Node::kill);
+        others.iter().try_for_each(Node::restart)?;
+        cluster.wait_ready(WITHIN).await?;
+        let leader = cluster.leader().await?;
+        ensure!(leader.name == cluster.node(0).name, "{} leads", leader.name);
+        Ok(())
+    })
+    .await
 }
 
 /// Restarts the first node with this program.
