@@ -37,6 +37,9 @@ const SMALL: usize = 200_000;
 /// How many requests each node may send to the API server in a rollout, and then once more for every 30 seconds.
 const API_REQUESTS_EACH: usize = 15;
 
+/// For each ServiceAccount, a node asks whether roles allow the pull, and whether only a wildcard does.
+const QUESTIONS_PER_ACCOUNT: usize = 2;
+
 /// The most requests to the upstream: for the manifest and each blob, a challenge, a token and the request itself.
 const UPSTREAM_REQUESTS_MAX: usize = 3 * (LAYERS.len() + 2);
 
@@ -215,7 +218,8 @@ impl Rollouts {
         );
         print_failures(&pulls);
         // A node remembers answers for 30 seconds.
-        let api_max = (API_REQUESTS_EACH * nodes.len() + accounts) * (1 + took.as_secs() as usize / 30);
+        let questions = QUESTIONS_PER_ACCOUNT * accounts;
+        let api_max = (API_REQUESTS_EACH * nodes.len() + questions) * (1 + took.as_secs() as usize / 30);
         let promises = [
             (failed == 0, format!("{failed} pulls failed")),
             (login <= LOGIN_LIMIT, format!("a login took more than {LOGIN_LIMIT:?}")),

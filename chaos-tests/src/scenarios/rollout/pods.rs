@@ -13,7 +13,7 @@ use crate::kubernetes::Kubernetes;
 const CALLS_AT_ONCE: usize = 8;
 const CALL_LIMIT: Duration = Duration::from_secs(60);
 
-/// The nodes run as `prod/flotilla`. A role lets the ServiceAccounts of `prod` pull `prod/**`.
+/// The nodes run as `prod/flotilla`, and may list workloads. A role lets the ServiceAccounts of `prod` pull `prod/**`.
 const OBJECTS: &str = "
 {apiVersion: v1, kind: Namespace, metadata: {name: prod}}
 ---
@@ -23,6 +23,17 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: flotilla}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: 'system:auth-delegator'}
+subjects: [{kind: ServiceAccount, name: flotilla, namespace: prod}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: flotilla-running-images}
+rules: [{apiGroups: ['', apps, batch], resources: ['*'], verbs: [list]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: flotilla-running-images}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: flotilla-running-images}
 subjects: [{kind: ServiceAccount, name: flotilla, namespace: prod}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
