@@ -1,4 +1,4 @@
-//! `flotilla drill` says of a crash of the leader what an independent client saw of it.
+//! `flotilla drill` says of a crash what an independent client saw of it.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -18,17 +18,25 @@ use crate::history::{Action, History, Operation, Outcome, longest_gap};
 use crate::wait::until_ok;
 use crate::workload::Pushes;
 
-const WORKERS: u64 = 4;
+const WORKERS: usize = 6;
 /// The promise: both say the same of the longest time without an acknowledged push, within this part of it.
 const TOLERANCE: f64 = 0.1;
 /// What neither can see more closely: each notices the two ends of the gap only by its own pushes, the last before it and
 /// the first after it, and each of these may come one interval late; a third one is for the machine.
 const UNSEEN_PUSHES: u32 = 3;
+/// The drill's clients rest between operations, so it reports a gap this long even without a fault.
+const RESOLUTION: Duration = Duration::from_millis(250);
 const DRILL_WITHIN: Duration = Duration::from_secs(300);
 const PULLED_WITHIN: Duration = Duration::from_secs(20);
 const AT_ONCE: usize = 8;
 
-/// Runs that many drills beside a client that measures by itself, and one with an objective that nothing can meet.
+/// The faults, as commands of the shell. `$0` is the program, and `$1` the folder of the cluster.
+const KILL_LEADER: &str = r#""$0" dev node kill leader --for 5s --data-dir "$1""#;
+const KILL_MAJORITY: &str =
+    r#""$0" dev node kill n1 --for 3s --data-dir "$1" & "$0" dev node kill n2 --for 3s --data-dir "$1" && wait $!"#;
+
+/// Kills the leader in that many drills and a majority in one, beside a client that measures by itself. Then runs a drill with
+/// an objective that nothing can meet.
 pub async fn drill(times: u32, seed: u64) -> anyhow::Result<()> {
     let folder = tempfile::tempdir().context("a folder for the cluster")?;
     let result = rounds(folder.path(), times, seed).await;
@@ -38,25 +46,36 @@ pub async fn drill(times: u32, seed: u64) -> anyhow::Result<()> {
 async fn rounds(folder: &Path, times: u32, seed: u64) -> anyhow::Result<()> {
     let mut dev = Dev::start(folder, free_base()?)?;
     let urls = dev.urls().await?;
-    for round in 1..=times {
+    let mut faults = vec![(KILL_LEADER, "push-gap=5s"); times as usize];
+    // The leader is replaced so soon that only this gap is long enough to compare.
+    faults.push((KILL_MAJORITY, "push-gap=20s"));
+    for (round, (fault, objective)) in (1..).zip(faults) {
         let report = folder.join(format!("report-{round}"));
-        let (report, pushes) = beside(&dev, &urls, &report, seed ^ u64::from(round)).await?;
+        let (report, pushes) = beside(&dev, &urls, &report, fault, objective, seed ^ u64::from(round)).await?;
         compare(round, &report, &pushes)?;
         nothing_lost(&urls, &pushes).await?;
     }
-    let status = run(&dev, &urls, folder, &["--duration", "1s", "--objective", "push-gap=1ms"]).await?;
+    let status = run(&dev, &urls, folder, KILL_LEADER, &["--duration", "1s", "--objective", "push-gap=1ms"]).await?;
     ensure!(status == Some(1), "an objective that nothing can meet ends with {status:?}, not 1");
     println!("an objective that nothing can meet ends with 1");
     dev.end().await
 }
 
 /// A drill that must pass, and what the client beside it did.
-async fn beside(dev: &Dev, urls: &[String], report: &Path, seed: u64) -> anyhow::Result<(Value, Vec<Operation>)> {
+async fn beside(
+    dev: &Dev,
+    urls: &[String],
+    report: &Path,
+    fault: &str,
+    objective: &str,
+    seed: u64,
+) -> anyhow::Result<(Value, Vec<Operation>)> {
     let history = Arc::new(History::default());
     let http = plain_http(Duration::from_secs(10));
-    let client = || Client::over(http.clone(), urls.to_vec());
-    let pushes = Pushes::by((0..WORKERS).map(|_| client()), &history, seed, &format!("beside-{seed:x}"), Pushes::PACE);
-    let status = run(dev, urls, report, &["--objective", "push-gap=5s", "--objective", "lost=0"]).await;
+    // Each worker stays with one node. One that took turns would fail each push while a node starts and is not ready.
+    let clients = urls.iter().cycle().take(WORKERS).map(|url| Client::over(http.clone(), vec![url.clone()]));
+    let pushes = Pushes::by(clients, &history, seed, &format!("beside-{seed:x}"), Pushes::PACE);
+    let status = run(dev, urls, report, fault, &["--objective", objective, "--objective", "lost=0"]).await;
     let failures = pushes.end().await?;
     println!("failed pushes of the client: {failures:?}");
     ensure!(status? == Some(0), "the drill did not pass: {}", said(report));
@@ -64,8 +83,8 @@ async fn beside(dev: &Dev, urls: &[String], report: &Path, seed: u64) -> anyhow:
     Ok((serde_json::from_str(&text).context("the report")?, history.snapshot()))
 }
 
-/// Runs a drill of the leader's crash; its exit status.
-async fn run(dev: &Dev, urls: &[String], report: &Path, more: &[&str]) -> anyhow::Result<Option<i32>> {
+/// Runs a drill of this fault; its exit status.
+async fn run(dev: &Dev, urls: &[String], report: &Path, fault: &str, more: &[&str]) -> anyhow::Result<Option<i32>> {
     std::fs::create_dir_all(report)?;
     let log = std::fs::File::create(report.join("log"))?;
     let program = binary()?;
@@ -73,9 +92,8 @@ async fn run(dev: &Dev, urls: &[String], report: &Path, more: &[&str]) -> anyhow
     command
         .args(["drill", "--json", "--url", &urls.join(",")])
         .args(more)
-        .arg("--")
+        .args(["--", "sh", "-c", fault])
         .arg(&program)
-        .args(["dev", "node", "kill", "leader", "--for", "5s", "--data-dir"])
         .arg(dev.data_dir())
         .stdin(Stdio::null())
         .stdout(std::fs::File::create(report.join("report"))?)
@@ -95,7 +113,7 @@ fn compare(round: u32, report: &Value, pushes: &[Operation]) -> anyhow::Result<(
     let (first, last) = ends.first().zip(ends.last()).context("the client beside it pushed nothing")?;
     let seen = longest_gap(pushes, *first, *last);
     let intervals: Vec<Duration> = ends.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    let unseen = median(&intervals) * UNSEEN_PUSHES;
+    let unseen = RESOLUTION + median(&intervals) * UNSEEN_PUSHES;
     let seen_ms = seen.as_secs_f64() * 1_000.0;
     let allowed = (seen_ms * TOLERANCE).max(unseen.as_secs_f64() * 1_000.0);
     println!(
