@@ -156,6 +156,9 @@ struct Member {
 #[serde(deny_unknown_fields)]
 struct Expected {
     pulls: BTreeMap<String, Pull>,
+    /// The status of each pull without a login.
+    #[serde(default)]
+    anonymous: BTreeMap<String, u16>,
     /// Tags and referrers.
     lists: BTreeMap<String, Value>,
     /// The versions of tags and documents.
@@ -271,6 +274,9 @@ impl Expected {
         for (path, pull) in &self.pulls {
             let reply = want(&admin, Method::GET, path, &[("accept", "*/*")], "", &[pull.status]).await?;
             ensure!(pull.digest.iter().all(|digest| *digest == sha256(&reply.body)), "{path} has other bytes");
+        }
+        for (path, status) in &self.anonymous {
+            want(client, Method::GET, path, &[("accept", "*/*")], "", &[*status]).await.context("without a login")?;
         }
         for (path, list) in &self.lists {
             check_response(&admin, path, list).await?;
