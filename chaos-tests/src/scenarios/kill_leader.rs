@@ -64,7 +64,12 @@ async fn leader_ends(end: End, times: u32, seed: u64) -> anyhow::Result<()> {
 }
 
 async fn run(cluster: &Cluster, end: End, times: u32, seed: u64) -> anyhow::Result<()> {
-    let load = Load::start(cluster, seed, WORKERS, Pushes::PACE);
+    let client = |node: &Node| match end {
+        // A push that went from node to node would always hang at the frozen one.
+        End::Frozen => cluster.client_of(node),
+        End::Killed | End::Stopped => cluster.client(),
+    };
+    let load = Load::by(cluster, cluster.nodes().iter().cycle().take(WORKERS).map(client), seed, Pushes::PACE);
     let history = &load.history;
     let mut random = random(seed, 3, 0);
     let mut gaps = Vec::new();

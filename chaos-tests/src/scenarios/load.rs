@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 
 use super::{all, names};
 use crate::checkers::{Outage, failed_pulls, lost_pushes, missed_changes, none_of, stale_reads};
+use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::fixture::stored;
 use crate::history::{Action, History, Operation, Outcome};
@@ -32,8 +33,12 @@ pub(super) struct Load {
 impl Load {
     /// Starts them. Each of the `workers` that push rests for `pace` after each push.
     pub(super) fn start(cluster: &Cluster, seed: u64, workers: usize, pace: Duration) -> Self {
+        Self::by(cluster, (0..workers).map(|_| cluster.client()), seed, pace)
+    }
+
+    /// [`Load::start`] with these clients for the pushes.
+    pub(super) fn by(cluster: &Cluster, clients: impl Iterator<Item = Client>, seed: u64, pace: Duration) -> Self {
         let history = Arc::new(History::default());
-        let clients = (0..workers).map(|_| cluster.client());
         Self {
             // It must see the first change, too.
             watcher: Watcher::start(cluster, Tags::REPOSITORY),
