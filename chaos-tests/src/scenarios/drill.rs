@@ -15,7 +15,7 @@ use crate::client::{Client, Pushed, plain_http};
 use crate::cluster::binary;
 use crate::dev::{Dev, free_base};
 use crate::history::{Action, History, Operation, Outcome, longest_gap};
-use crate::wait::until_ok;
+use crate::wait::{until, until_ok};
 use crate::workload::Pushes;
 
 const WORKERS: usize = 6;
@@ -75,10 +75,19 @@ async fn beside(
     // Each worker stays with one node. One that took turns would fail each push while a node starts and is not ready.
     let clients = urls.iter().cycle().take(WORKERS).map(|url| Client::over(http.clone(), vec![url.clone()]));
     let pushes = Pushes::by(clients, &history, seed, &format!("beside-{seed:x}"), Pushes::PACE);
-    let status = run(dev, urls, report, fault, &["--objective", objective, "--objective", "lost=0"]).await;
-    let failures = pushes.end().await?;
+    let drill = async {
+        let status = run(dev, urls, report, fault, &["--objective", objective, "--objective", "lost=0"]).await?;
+        ensure!(status == Some(0), "the drill did not pass: {}", said(report));
+        Ok(())
+    };
+    // The drill measures nothing while it reads back and cleans up.
+    let client = async {
+        let has_ended = async || said(report).contains("the load has ended").then_some(());
+        until(DRILL_WITHIN, "the load of the drill ends", has_ended).await?;
+        pushes.end().await
+    };
+    let ((), failures) = tokio::try_join!(drill, client)?;
     println!("failed pushes of the client: {failures:?}");
-    ensure!(status? == Some(0), "the drill did not pass: {}", said(report));
     let text = std::fs::read_to_string(report.join("report")).context("the report")?;
     Ok((serde_json::from_str(&text).context("the report")?, history.snapshot()))
 }
