@@ -35,7 +35,7 @@ pub async fn scanner(images: usize) -> Result<()> {
         drop(process);
         let key = Key::parse(&scanner.read("key"))?;
         say("push the images with their scans", fill(&client, &key, &image, images)).await?;
-        compare_reviews(cluster, &key, images.min(REVIEWED)).await?;
+        compare_reviews(cluster, &key, &image, images.min(REVIEWED)).await?;
 
         // The round comes to this repository last.
         client.push("last", "v1", &image.variant("last"), Way::Put).await?;
@@ -84,7 +84,7 @@ async fn fill(client: &Client, key: &Key, image: &Image, count: usize) -> Result
     stream::iter(0..count).map(push).buffer_unordered(32).try_collect().await
 }
 
-async fn compare_reviews(cluster: &Cluster, key: &Key, count: usize) -> Result<()> {
+async fn compare_reviews(cluster: &Cluster, key: &Key, image: &Image, count: usize) -> Result<()> {
     let scanned = format!("{POLICY}namespaces: [scanned]\n");
     let signed = scanned.replace("{deny: critical, fixable: true}", "[release]").replace("scanned", "signed");
     let settings = "{kind: settings, registry_names: [reg.example]}\n".to_owned();
@@ -92,8 +92,10 @@ async fn compare_reviews(cluster: &Cluster, key: &Key, count: usize) -> Result<(
     let api_server = cluster.api_server()?;
     let mut sums = [Duration::ZERO; 2];
     for number in 0..count {
+        let repository = format!("app/{number}");
+        let pinned = format!("reg.example/{repository}:v1@{}", image.variant(&repository).digest);
         for (namespace, sum) in ["scanned", "signed"].into_iter().zip(&mut sums) {
-            let review = pod(namespace, &[&format!("reg.example/app/{number}:v1")]);
+            let review = pod(namespace, &[&pinned]);
             let began = Instant::now();
             let verdict = api_server.call(Hook::Validate, &review).await?;
             *sum += began.elapsed();

@@ -18,6 +18,9 @@ const PUSHES: usize = 16;
 /// By how much signatures may multiply the 99th percentile.
 const SLOWER_MAX: f64 = 2.0;
 
+/// Each has a repository and a policy of its name.
+const NAMESPACES: [&str; 2] = ["plain", "signed"];
+
 /// The namespace `plain` only requires that an image exists.
 const POLICIES: &str = "
 kind: settings
@@ -38,16 +41,18 @@ pub async fn signatures(images: usize) -> Result<()> {
         let client = &cluster.client();
         client.apply(&format!("{}---{POLICIES}", key.signer("release"))).await?;
         let pushes = stream::iter(0..images).map(|number| async move {
-            for repository in ["plain", "signed"] {
+            let mut pinned = Vec::new();
+            for repository in NAMESPACES {
                 let image = Image::random(&mut rand::rng(), &[100]);
                 client.push(repository, &format!("v{number}"), &image, Way::Post).await?;
                 if repository == "signed" {
                     key.sign(client, repository, &image.digest).await?;
                 }
+                pinned.push(format!("reg.example/{repository}:v{number}@{}", image.digest));
             }
-            anyhow::Ok(())
+            anyhow::Ok(pinned)
         });
-        pushes.buffer_unordered(PUSHES).try_collect::<()>().await?;
+        let images = &pushes.buffer_unordered(PUSHES).try_collect::<Vec<_>>().await?;
         compare(cluster, images, "for the first time").await?;
         for node in cluster.nodes() {
             node.stop().await?;
@@ -59,13 +64,13 @@ pub async fn signatures(images: usize) -> Result<()> {
     .await
 }
 
-async fn compare(cluster: &Cluster, images: usize, when: &str) -> Result<()> {
+/// `images` has pairs of pinned references, one for each of the namespaces.
+async fn compare(cluster: &Cluster, images: &[Vec<String>], when: &str) -> Result<()> {
     let api_server = cluster.api_server()?;
     let mut times = [Vec::new(), Vec::new()];
-    for number in 0..images {
+    for (number, pair) in images.iter().enumerate() {
         for side in [number % 2, 1 - number % 2] {
-            let name = ["plain", "signed"][side];
-            let review = pod(name, &[&format!("reg.example/{name}:v{number}")]);
+            let review = pod(NAMESPACES[side], &[&pair[side]]);
             let verdict = api_server.call_at(number % cluster.nodes().len(), Hook::Validate, &review).await?;
             ensure!(verdict.allowed, "{}", verdict.message);
             times[side].push(verdict.took);
