@@ -107,7 +107,8 @@ async fn time_queries(client: &Client, running: usize) -> Result<()> {
     ] {
         time_twice(&command.join(" "), wanted, async || {
             let (is_done, said) = flotilla(&[command, &["--url", &client.urls()[0]]].concat()).await?;
-            ensure!(is_done, "{said:.2000}");
+            // With many clusters, `running` leaves some out, and its exit status says so.
+            ensure!(is_done || said.contains("the list is full"), "{said:.2000}");
             Ok(said)
         })
         .await?;
