@@ -24,7 +24,7 @@ const TOLERANCE: f64 = 0.1;
 /// What neither can see more closely: each notices the two ends of the gap only by its own pushes, the last before it and
 /// the first after it, and each of these may come one interval late; a third one is for the machine.
 const UNSEEN_PUSHES: u32 = 3;
-/// The drill's clients rest between operations, so it reports a gap this long even without a fault.
+/// At the end of its load, the drill waits for its clients' last rest, and counts that as a gap of up to this length.
 const RESOLUTION: Duration = Duration::from_millis(250);
 const DRILL_WITHIN: Duration = Duration::from_secs(300);
 const PULLED_WITHIN: Duration = Duration::from_secs(20);
