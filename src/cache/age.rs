@@ -1,8 +1,10 @@
 //! How long an upstream has had an image. New ones can be held back, because malicious images are usually found within
 //! days (`min_age`).
 
+use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use flotilla_raft::clock::AHEAD_MAX_MS;
 use flotilla_raft::{Command, RepositoryName, Tag, WholeState as _};
 use flotilla_storage::{Algorithm, Digest, StorageError};
@@ -16,6 +18,7 @@ use crate::documents::upstreams::AgeFrom;
 use crate::process::blocking::blocking;
 use crate::registry::image::{Descent, Descriptor, ImageGraph, Manifest, Platform};
 use crate::registry::oci::extract::Reference;
+use crate::registry::oci::manifest_document;
 use crate::values::timestamp::is_plausible;
 use crate::values::{duration, timestamp};
 
@@ -71,7 +74,7 @@ pub(crate) enum LocalAge {
 }
 
 impl Fetcher {
-    /// Checks that the upstream has had an image for long enough; of an index, all images that its previous version does
+    /// Checks that the upstream has had an image for long enough; of an index, all images that its `previous` version does
     /// not have.
     ///
     /// # Errors
@@ -81,22 +84,29 @@ impl Fetcher {
         cached: &Cached,
         reference: &Reference,
         digest: Digest,
-        manifest: &Manifest,
-        previous: &[Digest],
+        body: Bytes,
+        previous: Option<Digest>,
     ) -> Result<(), RemoteError> {
+        if cached.upstream.min_age.is_zero() {
+            return Ok(());
+        }
+        let manifest = &blocking(move || as_runtimes_read(&body)).await?;
         // A statement has no date, and its image was old enough.
-        if cached.upstream.min_age.is_zero()
-            || is_trivy_database(manifest)
-            || self.is_statement(cached, reference, digest, manifest).await?
-        {
+        if is_trivy_database(manifest) || self.is_statement(cached, reference, digest, manifest).await? {
             return Ok(());
         }
         let mut uploaded = None;
+        let mut is_unread = false;
         if cached.upstream.age_from() != AgeFrom::FirstSeen {
-            uploaded = self.uploaded_since(cached, manifest, previous).await?;
+            match self.uploaded_since(cached, manifest, previous).await {
+                Ok(date) => uploaded = date,
+                Err(problem) if problem.is_temporary() => return Err(problem),
+                // A worker node may get what is refused here, so the image waits until its dates can be read.
+                Err(_) => is_unread = true,
+            }
         }
         // A statement that was asked for too early must pass as soon as its image is here.
-        if !has_only_statements(manifest) {
+        if !is_unread && !has_only_statements(manifest) {
             self.0.manifests.uploaded.insert(AgeKey::of(cached, digest), uploaded);
         }
         // A platform without a date counts from the sighting of its index.
@@ -246,16 +256,21 @@ impl Fetcher {
         Ok(age.await??)
     }
 
-    /// When the newest image in a manifest was uploaded, apart from those in `previous`; `None` if one has no plausible date.
+    /// When the newest image in a manifest was uploaded, apart from those in `previous`; `None` unless each has a plausible
+    /// date. Refusing a single platform later would be no use, because a runtime then gets it from the origin.
     async fn uploaded_since(
         &self,
         cached: &Cached,
         manifest: &Manifest,
-        previous: &[Digest],
+        previous: Option<Digest>,
     ) -> Result<Option<SystemTime>, RemoteError> {
         if images_in(manifest).next().is_none() {
             return self.uploaded(cached, manifest).await;
         }
+        let previous = match previous {
+            Some(digest) => HashSet::from_iter(images_in(&self.document(cached, &digest).await?)),
+            None => HashSet::<Digest>::new(),
+        };
         let mut descent = Descent::new(images_in(manifest).filter(|image| !previous.contains(image)));
         let has_previous = images_in(manifest).any(|image| previous.contains(&image));
         let mut newest = has_previous.then_some(UNIX_EPOCH);
@@ -263,18 +278,18 @@ impl Fetcher {
             let Some(digest) = descent.next() else { break };
             let body = match self.remote(cached)?.manifest(&Reference::Digest(digest)).await {
                 Ok(found) => found.body,
-                Err(problem) if problem.is_temporary() => return Err(problem),
-                // A platform that the upstream does not have. If a client pulls it, it is checked separately.
-                Err(_) => continue,
+                // The upstream may get this platform at any time.
+                Err(problem) if problem.is_missing() => return Ok(None),
+                Err(problem) => return Err(problem),
             };
-            let part = blocking(move || Manifest::read(&body)).await?;
+            let part = blocking(move || as_runtimes_read(&body)).await?;
             if part.manifests.is_empty() {
                 let Some(uploaded) = self.uploaded(cached, &part).await? else { return Ok(None) };
                 newest = newest.max(Some(uploaded));
             }
             descent.add(images_in(&part));
         }
-        Ok(newest)
+        Ok(if descent.next().is_none() { newest } else { None })
     }
 
     /// When the newest part of a manifest was uploaded; `None` if one has no plausible date.
@@ -330,11 +345,15 @@ impl ImageAge {
     }
 }
 
-/// The entries of an index, without the records of how its images were built.
+/// A manifest; an empty one, which has no date, if a runtime could read another image from the same bytes.
+fn as_runtimes_read(body: &[u8]) -> Manifest {
+    if manifest_document::is_unambiguous(body) { Manifest::read(body) } else { Manifest::default() }
+}
+
+/// The entries of an index that a runtime could choose. It only looks at their platforms, whatever their annotations say.
 fn images_in(index: &Manifest) -> impl Iterator<Item = Digest> {
-    let is_record =
-        |entry: &&Descriptor| entry.attested().is_some() || entry.platform.as_ref().is_some_and(Platform::is_unknown);
-    index.manifests.iter().filter(move |entry| !is_record(entry)).map(|entry| entry.digest)
+    let can_be_chosen = |entry: &&Descriptor| !entry.platform.as_ref().is_some_and(Platform::is_unknown);
+    index.manifests.iter().filter(can_be_chosen).map(|entry| entry.digest)
 }
 
 /// Such a database is of no use once it is old, and no runtime can start it.

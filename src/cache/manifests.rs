@@ -390,18 +390,9 @@ impl Fetcher {
         let wrong = |reason: &str| {
             RemoteError::invalid(format!("{} sent a manifest that {reason}", cached.upstream.registry()))
         };
+        self.check_age(cached, reference, digest, body.clone(), current).await?;
         let body = String::from_utf8(body.into()).map_err(|_| wrong("is not text"))?;
         let document = Manifest::read(body.as_bytes());
-        let registry = self.0.consensus.registry();
-        let previous = current.map(|current| registry.manifest(&cached.repository, &current)).transpose()?.flatten();
-        self.check_age(
-            cached,
-            reference,
-            digest,
-            &document,
-            &previous.map(|previous| previous.manifests).unwrap_or_default(),
-        )
-        .await?;
         let tag = match reference {
             Reference::Tag(tag) => Some((tag.clone(), current.map_or(Condition::Absent, Condition::At))),
             Reference::Digest(_) => None,

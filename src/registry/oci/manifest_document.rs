@@ -97,6 +97,11 @@ pub(crate) enum ManifestSource {
 /// Why a document is refused. Shown after «the manifest is not valid:».
 type Reason = String;
 
+/// Whether all parsers find the same blobs, entries and operating systems in a manifest or an index.
+pub(crate) fn is_unambiguous(bytes: &[u8]) -> bool {
+    unambiguous::check(bytes, &[FIELDS.as_slice(), &["platform", "os"]].concat()).is_ok()
+}
+
 impl ManifestDocument {
     /// Parses a document that was pushed with this `Content-Type`, if any.
     pub(crate) fn parse(content_type: Option<&str>, bytes: &[u8]) -> Result<Self, Reason> {
