@@ -135,7 +135,8 @@ pub const DISTINCT_QUOTAS: u32 = 11;
 /// The copy of a repository can get the tags, ages and last pulls of its original.
 pub const COPIED_HISTORY: u32 = 11;
 
-/// A rollback that takes back the deletion of a tag does not count as a push.
+/// A rollback that takes back the deletion of a tag does not count as a push. An undo does not look through it, nor
+/// through the restoration of a tag.
 pub const RESTORING_ROLLBACKS: u32 = 11;
 
 /// The levels that a release supports.

@@ -121,7 +121,7 @@ pub(crate) struct RolledBack {
     pub(crate) revision: u64,
     /// The manifest that the tag points at now.
     pub(crate) digest: String,
-    /// Says if retention may delete the tag again. The words may change with any release.
+    /// Says if the image is blocked, or retention may delete the tag again. The words may change with any release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }
@@ -156,9 +156,9 @@ pub(super) async fn roll_back_tag(
     let (body, _memory) = node.read_body(&request, payload, BODY_MAX).await?;
     let Object(Rollback { revision }) = serde_json::from_slice(&body)
         .map_err(|error| HttpError::bad_request(Code::Unsupported, format!("expected {{\"revision\": N}}: {error}")))?;
-    let MovedTag { revision, digest, warning } =
+    let MovedTag { revision, digest, warnings } =
         roll_back(&node, &request, &repository, tag, revision, condition).await?;
-    let done = RolledBack { revision, digest: digest.to_string(), warnings: Vec::from_iter(warning) };
+    let done = RolledBack { revision, digest: digest.to_string(), warnings };
     Ok(at_revision(revision, Freshness::Current, &done))
 }
 

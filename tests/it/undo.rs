@@ -130,6 +130,35 @@ fn a_rollback_of_a_deletion_makes_retention_delete_no_other_tag() -> Result<()> 
 }
 
 #[test]
+fn a_rollback_says_that_the_earlier_image_is_blocked() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        push_small(cluster, "app", "live").await?;
+        succeeds(cluster, &["block", "app:live", "--reason", "malware", "--yes"]).await?;
+        push_small(cluster, "app", "live").await?;
+        let (done, said) = command(cluster, &["tag", "rollback", "app:live"]).await?;
+        ensure!(done && said.contains("the earlier image of live is blocked"), "{said}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_deleted_tag_that_somebody_else_has_rolled_back_is_left_alone() -> Result<()> {
+    on_protected_node(async |cluster, root| {
+        let manager = cluster.client().logged_in("manager", &add(cluster, &["user", "add", "manager"]).await?);
+        for tag in ["rescued", "unwanted"] {
+            manager.push("team/app", tag, &image(), Way::Put).await?;
+        }
+        manager.delete("/v2/team/app/manifests/rescued").await?.expect(&[202])?;
+        let secret = cluster.secret_file().display().to_string();
+        succeeds(cluster, &["tag", "rollback", "team/app:rescued", "--secret-file", &secret]).await?;
+        succeeds(cluster, &["undo", "--by", "user:manager", "--since", "1h", "--yes", "--secret-file", &secret])
+            .await?;
+        ensure!(tags_of(root, "team/app").await? == ["rescued"]);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_change_that_history_has_forgotten_is_reported_and_left_alone() -> Result<()> {
     on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
         let client = cluster.client();

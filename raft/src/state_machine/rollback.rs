@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_storage::{Digest, StorageError};
 
 use super::quotas::Growth;
+use super::undo::Reverter;
 use super::{Applied, RowSource, State, keys, quotas, sizes, tags, undo};
 use crate::answer::{Outcome, Refusal};
 use crate::command::TagRollback;
@@ -33,7 +34,7 @@ pub(super) fn roll_back(state: &mut State<'_>, rollback: &TagRollback) -> Applie
     revive_image(state, rollback)?;
     let TagRollback { repository, tag, digest, .. } = rollback;
     if let Some((deleted_at, began)) = undone_deletion(state, state.level()?, repository, tag, digest)? {
-        undo::revert(state, repository, tag, deleted_at, began)?;
+        undo::revert(state, repository, tag, deleted_at, began, Reverter::Person)?;
     } else {
         tags::put(state, repository, tag, digest)?;
     }
@@ -57,7 +58,7 @@ pub(super) fn restore_all(state: &mut State<'_>, rollbacks: &[TagRollback]) -> A
     }
     for (rollback, deleted_at, began) in checked {
         revive_image(state, rollback)?;
-        undo::revert(state, &rollback.repository, &rollback.tag, deleted_at, began)?;
+        undo::revert(state, &rollback.repository, &rollback.tag, deleted_at, began, Reverter::Person)?;
     }
     Ok(Ok(Outcome::Done))
 }

@@ -29,7 +29,7 @@ pub(super) fn take(state: &mut State<'_>, steps: &[UndoStep]) -> Applied {
                     revive(state, repository, digest, former)?;
                 }
             }
-            UndoAction::Revert { tag, from, to } => revert(state, repository, tag, *from, *to)?,
+            UndoAction::Revert { tag, from, to } => revert(state, repository, tag, *from, *to, Reverter::Undo)?,
             UndoAction::Withdraw(digest) => withdraw(state, repository, digest)?,
             UndoAction::ForgetDeletion(began) => repositories::forget_deletion(state, repository, *began)?,
         }
@@ -175,6 +175,15 @@ pub(crate) fn revival_refusal(
     Ok(if missing.is_empty() { None } else { Some(Refusal::ContentMissing(missing)) })
 }
 
+/// Who returns a tag to an earlier version.
+#[derive(Clone, Copy)]
+pub(super) enum Reverter {
+    /// A later undo looks through this change, to the version that it repeats.
+    Undo,
+    /// Somebody has chosen this tag, so a later undo of another account's changes leaves it alone.
+    Person,
+}
+
 /// Returns a tag to its version of revision `to`, if its newest version is still that of revision `from`. A `to` of 0
 /// removes the tag.
 pub(super) fn revert(
@@ -183,6 +192,7 @@ pub(super) fn revert(
     tag: &Tag,
     from: u64,
     to: u64,
+    reverter: Reverter,
 ) -> Result<(), StorageError> {
     let newest = state.first_after(&keys::history(repository, tag), None)?;
     let version: Option<TagVersion> = state.get(&keys::version(repository, tag, to))?;
@@ -225,7 +235,11 @@ pub(super) fn revert(
         sizes::pushed(state, repository, record.time_ms)?;
     }
 
-    let lineage = Lineage { push: record.as_ref().map(TagRecord::push), repeats: Some(to), ..Lineage::default() };
+    let repeats = match reverter {
+        Reverter::Person if state.level()? >= level::RESTORING_ROLLBACKS => None,
+        Reverter::Person | Reverter::Undo => Some(to),
+    };
+    let lineage = Lineage { push: record.as_ref().map(TagRecord::push), repeats, ..Lineage::default() };
     tags::replace(state, repository, tag, current.as_ref(), record.as_ref(), lineage)
 }
 

@@ -140,15 +140,11 @@ pub(super) async fn plan_return(step: &ActionStep<'_>) -> Result<ActionPlan, Htt
         if before.is_none() && rules.immutable(repository.name(), tag).is_some() {
             plan.undo = "A rule makes this immutable, so it cannot be undone.".to_owned();
         }
-        if let Some(digest) = after
-            && step.node.oci.is_blocked(digest)?
-        {
-            plan.warnings.push(format!("the earlier image of {tag} is blocked, so it cannot be pulled"));
-        }
-        if is_restoration {
+        if let Some(digest) = *after {
             let repository = repository.clone();
             let tag = tag.clone();
-            plan.warnings.extend(blocking_http(move || repository.retention_warning(&tag)).await?);
+            plan.warnings
+                .extend(blocking_http(move || repository.return_warnings(&tag, &digest, is_restoration)).await?);
         }
     }
     Ok(plan)

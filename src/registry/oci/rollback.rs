@@ -26,8 +26,8 @@ pub(crate) struct MovedTag {
     pub(crate) revision: u64,
     /// The manifest that the tag points at now.
     pub(crate) digest: Digest,
-    /// Says if retention may delete the tag again.
-    pub(crate) warning: Option<String>,
+    /// Why the tag may be of no use.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// A deleted tag that is to be restored.
@@ -79,15 +79,14 @@ pub(crate) async fn roll_back(
     let deleted = deleted.into_iter().map(|(part, _)| part).collect();
     let reader = repository.clone();
     let moved = tag.clone();
-    let warning = blocking_http(move || {
-        if reader.rollback_keeps_place(&moved, &digest)? { reader.retention_warning(&moved) } else { Ok(None) }
-    })
-    .await?;
+    let warnings =
+        blocking_http(move || reader.return_warnings(&moved, &digest, reader.rollback_keeps_place(&moved, &digest)?))
+            .await?;
     let rollback = TagRollback { repository: repository.name().clone(), tag, digest, condition, deleted, referrers };
     let command = Command::RollBackTag(Box::new(rollback));
     let answer = oci.consensus.propose(Uuid::new_v4(), command).await?;
     answer.result.map_err(|refusal| HttpError::from(refusal).revision(answer.revision))?;
-    Ok(MovedTag { revision: answer.revision, digest, warning })
+    Ok(MovedTag { revision: answer.revision, digest, warnings })
 }
 
 /// The command that restores deleted tags with their images. It does not count as a push.

@@ -26,11 +26,20 @@ impl Repository {
         self.registry.rollback_keeps_place(self.name(), tag, digest)
     }
 
-    /// The warning for a deleted tag that returns to its place in the order of pushes, if retention has deleted it.
-    pub(crate) fn retention_warning(&self, tag: &Tag) -> Read<Option<String>> {
-        let newest = self.tag_history(tag, None, 1)?.pop();
-        let deletion = newest.filter(|(_, version)| Actor::parse(actor::original(&version.actor)) == Actor::Retention);
-        Ok(deletion.map(|_| format!("retention has deleted {tag}, and the same rule would delete it again")))
+    /// Why a tag may be of no use once it has returned to this manifest. `keeps_place` says whether it also returns to its
+    /// place in the order of pushes.
+    pub(crate) fn return_warnings(&self, tag: &Tag, digest: &Digest, keeps_place: bool) -> Read<Vec<String>> {
+        let mut warnings = Vec::new();
+        if self.registry.blocked_by(digest)?.is_some() {
+            warnings.push(format!("the earlier image of {tag} is blocked, so it cannot be pulled"));
+        }
+        if keeps_place
+            && let Some((_, newest)) = self.tag_history(tag, None, 1)?.pop()
+            && Actor::parse(actor::original(&newest.actor)) == Actor::Retention
+        {
+            warnings.push(format!("retention has deleted {tag}, and the same rule would delete it again"));
+        }
+        Ok(warnings)
     }
 
     /// The tag that a manifest has lost last, unless that may be in a part of the history that the client may not see.

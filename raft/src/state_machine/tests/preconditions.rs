@@ -9,7 +9,7 @@ use super::scenario::{command, digest};
 use crate::answer::{Outcome, Refusal};
 use crate::command::{Command, FollowAction, FollowCommand, UnchangedRepository};
 use crate::level::Levels;
-use crate::records::{FormerManifest, Referrer, TagRecord};
+use crate::records::{FormerManifest, Referrer, TagRecord, TagVersion};
 use crate::rules::Rules;
 use crate::state_machine::{keys, revival_refusal};
 use crate::wire_tests;
@@ -190,6 +190,18 @@ fn a_rollback_only_keeps_the_place_of_a_tag_if_it_takes_back_its_deletion() {
         assert_eq!(memory.one(command(&format!("roll-back app a {image} {image}"))).result, Ok(Outcome::Done));
         let record: TagRecord = memory.row(&keys::tag(&"app".parse().unwrap(), &"a".parse().unwrap())).unwrap();
         assert_eq!((record.digest, record.pushed_revision()), (digest(image), pushed_at), "level {level}");
+    }
+}
+
+#[test]
+fn a_tag_that_a_person_brings_back_is_no_repetition_for_a_later_undo() {
+    for (level, command, repeats) in
+        [(11, command("roll-back app a one one"), None), (11, restore_both(), None), (10, restore_both(), Some(2))]
+    {
+        let mut memory = after(&TWO_DELETED.replace("level 9", &format!("level {level}")));
+        assert_eq!(memory.one(command).result, Ok(Outcome::Done));
+        let key = keys::version(&"app".parse().unwrap(), &"a".parse().unwrap(), 6);
+        assert_eq!(memory.row::<TagVersion>(&key).unwrap().lineage.repeats, repeats, "level {level}");
     }
 }
 
