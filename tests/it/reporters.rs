@@ -3,10 +3,11 @@
 use anyhow::{Result, ensure};
 use chaos_tests::client::{Client, Method};
 use chaos_tests::cluster::{Options, binary};
+use chaos_tests::wait::until_ok;
 use serde_json::{Value, json};
 
 use crate::access::on_protected;
-use crate::fixture::{add, on_cluster_with, succeeds, tags_of, want};
+use crate::fixture::{SOON, add, on_cluster_with, succeeds, tags_of, want};
 
 pub(crate) const PATH: &str = "/api/v1/clusters/v1/report";
 
@@ -78,6 +79,27 @@ fn running_exits_with_3_until_every_cluster_has_reported() -> Result<()> {
         report(&client, &client.get(PATH).await?.expect(&[200])?.json(), "uid", &["running"], 200).await?;
         succeeds(cluster, &["running"]).await?;
         ensure!(client.get("/api/v1/running").await?.expect(&[200])?.json()["complete"] == true);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restart_does_not_make_an_old_report_look_recent() -> Result<()> {
+    on_cluster_with(Options { nodes: 1, ..Options::default() }, async |cluster| {
+        let client = cluster.client();
+        client.apply("{kind: cluster, name: v1, report_every: 1s}").await?;
+        report(&client, &client.get(PATH).await?.expect(&[200])?.json(), "uid", &["running"], 200).await?;
+        let running = async || anyhow::Ok(client.get("/api/v1/running").await?.expect(&[200])?.json());
+        until_ok(SOON, "the cluster is silent", async || {
+            ensure!(running().await?["complete"] == false);
+            Ok(())
+        })
+        .await?;
+
+        cluster.node(0).kill();
+        cluster.node(0).restart()?;
+        let first = until_ok(SOON, "the node answers", running).await?;
+        ensure!(first["complete"] == false && first["warnings"].to_string().contains("has not reported"), "{first}");
         Ok(())
     })
 }

@@ -20,14 +20,14 @@ pub(crate) enum Surveyed {
 
 impl Surveyed {
     /// Why what is known about it may be out of date.
-    pub(crate) fn silence(&self) -> Option<String> {
-        if let Self::Reporting(reporter) = self { reporter.silence() } else { None }
+    pub(crate) fn doubt(&self) -> Option<String> {
+        if let Self::Reporting(reporter) = self { reporter.doubt() } else { None }
     }
 
-    /// As [`Surveyed::silence`], without the name of the cluster if the client is only the owner of some paths.
-    pub(super) fn silence_within(&self, paths: Option<&Paths>) -> Option<String> {
-        let silence = self.silence()?;
-        Some(if paths.is_some() { "the report of a cluster is missing or old".to_owned() } else { silence })
+    /// As [`Surveyed::doubt`], without the name of the cluster if the client is only the owner of some paths.
+    pub(super) fn doubt_within(&self, paths: Option<&Paths>) -> Option<String> {
+        let doubt = self.doubt()?;
+        Some(if paths.is_some() { "the report of a cluster is missing or old".to_owned() } else { doubt })
     }
 }
 

@@ -133,7 +133,7 @@ impl RunningWorkloads {
                         users.entry(digest).or_default().extend(image.used_by);
                         found.namespaces.entry(digest).or_default().extend(image.namespaces);
                     }
-                    found.failure = found.failure.or(cluster.silence_within(paths.as_ref()));
+                    found.failure = found.failure.or(cluster.doubt_within(paths.as_ref()));
                 }
                 Err(error) => found.failure = Some(error.message()),
             }
@@ -213,7 +213,7 @@ impl RunningWorkloads {
             });
             return Ok(());
         }
-        found.warnings.extend(cluster.silence_within(paths));
+        found.warnings.extend(cluster.doubt_within(paths));
         // Without the machines, all platforms of an image matter.
         let machines = tokio::time::timeout(limit, self.platforms_of(cluster)).await.ok().and_then(Result::ok);
         let images = self.images_of(cluster, (limit, age), machines.unwrap_or_default().into(), |_| true).await?;

@@ -198,7 +198,7 @@ impl RunningWorkloads {
         let mut report = RunningImages { revision: self.consensus.applied_index(), ..RunningImages::default() };
         let mut left_out = Vec::new();
         let mut has_webhooks = false;
-        let mut has_silent_cluster = false;
+        let mut has_old_report = false;
         for cluster in self.clusters(only).await? {
             if let Surveyed::Reporting(reporter) = &cluster
                 && report.images.len() >= LISTED_MAX
@@ -220,13 +220,13 @@ impl RunningWorkloads {
             }
             survey.mirrored.extend(mirrored.iter().cloned());
             has_webhooks |= survey.webhook != WebhookReach::None;
-            if let Some(silence) = cluster.silence_within(paths) {
-                has_silent_cluster = true;
-                report.warnings.push(silence);
+            if let Some(doubt) = cluster.doubt_within(paths) {
+                has_old_report = true;
+                report.warnings.push(doubt);
             }
             self.add_images(&mut report, &survey, &platforms).await?;
         }
-        report.complete = !has_silent_cluster && left_out.is_empty();
+        report.complete = !has_old_report && left_out.is_empty();
         if !left_out.is_empty() {
             report.warnings.push(format!(
                 "the list is full, so it leaves out {}: use `flotilla running --cluster NAME`",

@@ -86,7 +86,10 @@ impl RunningWorkloads {
                 found.warnings.push("there are too many images to include all clusters".to_owned());
                 break;
             }
-            found.warnings.extend(cluster.silence());
+            // These warnings become a problem, which a restart alone must not cause.
+            if let Surveyed::Reporting(reporter) = &cluster {
+                found.warnings.extend(reporter.silence());
+            }
             match self.with_survey(&cluster, limit, move |facts, survey| scans_in(facts, survey, now_ms)).await {
                 Ok(images) => found.images.extend(images),
                 Err(error) => found.warnings.push(error.message()),

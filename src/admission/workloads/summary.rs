@@ -31,7 +31,7 @@ pub(crate) struct RunningImages {
     /// How many pods run a blocked manifest, also in an ephemeral container. In other clusters, each namespace counts as one.
     #[serde(default)]
     pub(crate) blocked_pods: u64,
-    /// Whether no cluster is silent or left out.
+    /// Whether every cluster is included, with a recent report.
     #[serde(default)]
     pub(crate) complete: bool,
     /// What limits these answers, or needs attention.

@@ -100,7 +100,7 @@ impl BlockPlan {
             let users = survey.images.iter().filter(|(text, usage)| self.concerns(text, usage, target, rules));
             let places = BTreeSet::from_iter(users.flat_map(|(_, usage)| used_by(usage, None)));
             self.used_by.extend(places.into_iter().take(PODS_MAX));
-            self.warnings.extend(reporter.silence());
+            self.warnings.extend(reporter.doubt());
         }
         Ok(())
     }

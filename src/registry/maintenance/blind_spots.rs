@@ -96,8 +96,8 @@ impl Maintenance {
     ) -> Result<Vec<BlindSpot>, StorageError> {
         let mut spots = Vec::from_iter(replicas.iter().filter_map(BlindSpot::of_replica));
         let clusters = self.reporters().current().await?;
-        for silence in clusters.iter().filter_map(|cluster| cluster.silence()) {
-            let detail = format!("{silence}: see `flotilla reporter list`");
+        for doubt in clusters.iter().filter_map(|cluster| cluster.doubt()) {
+            let detail = format!("{doubt}: see `flotilla reporter list`");
             spots.push(BlindSpot::everywhere("a Kubernetes cluster is silent", detail));
         }
         spots.extend(self.why_own_workloads_are_unknown(&clusters).map(BlindSpot::of_kubernetes));

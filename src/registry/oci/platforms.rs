@@ -29,8 +29,8 @@ impl Oci {
         if count == 0 {
             return Ok(0);
         }
-        // A cluster that is silent may have started any of them since its last report.
-        if !self.maintenance.reporters().silent().await?.is_empty() {
+        // A cluster may have started any of them since an old report.
+        if self.maintenance.reporters().current().await?.iter().any(|cluster| cluster.doubt().is_some()) {
             return Ok(count);
         }
         let Ok(Ok(running)) = tokio::time::timeout(LISTED_WITHIN, self.maintenance.running_manifests()).await else {

@@ -98,7 +98,14 @@ mod tests {
             unchecked_namespaces: Vec::new(),
         });
         let head = ReportHead { declared: 5, facts, ..ReportHead::default() };
-        Reporter { name: format!("cluster/{name}").parse().unwrap(), head, last: None, is_silent: false, every_ms: 100 }
+        Reporter {
+            name: format!("cluster/{name}").parse().unwrap(),
+            head,
+            last: None,
+            is_silent: false,
+            is_outdated: false,
+            every_ms: 100,
+        }
     }
 
     #[test]

@@ -61,6 +61,9 @@ pub(crate) struct Reporter {
     /// The ticket of the cluster's last report; `None` if no running node has received a report from the cluster.
     pub(crate) last: Option<ReportTicket>,
     pub(crate) is_silent: bool,
+    /// Whether its last known report is old. After a restart, it may still have reported without a change, and has some
+    /// time to do so again before it is silent.
+    is_outdated: bool,
     every_ms: u64,
 }
 
@@ -88,6 +91,12 @@ impl Reporter {
     /// When the cluster is last known to have reported, in milliseconds since the Unix epoch.
     pub(crate) fn reported_ms(&self) -> Option<u64> {
         self.last.map(|last| last.time_ms).or(self.head.facts.as_ref().map(|_| self.head.time_ms))
+    }
+
+    /// Why the stored images of the cluster may no longer be those that it runs; `None` if they are recent.
+    pub(crate) fn doubt(&self) -> Option<String> {
+        let restarted = || format!("the cluster {} has not reported since this node was started", self.name.name());
+        self.silence().or_else(|| self.is_outdated.then(restarted))
     }
 
     /// A sentence that says since when the cluster is silent; `None` if it is not silent.
@@ -141,10 +150,12 @@ impl Reporters {
             let every_ms = document.map_or(REPORT_EVERY, |document| document.content.report_every).as_millis() as u64;
             // An earlier cluster may have had the same name.
             let last = heard.get(&name).copied().filter(|last| last.revision >= head.declared);
-            let since_ms = last.map_or(head.time_ms.max(self.started_ms), |last| last.time_ms);
             // A time in the future is no sign of life either.
-            let is_silent = head.facts.is_none() || self.consensus.now_ms().abs_diff(since_ms) > MISSED_MAX * every_ms;
-            Reporter { name, head, last, is_silent, every_ms }
+            let is_long_ago = |time_ms: u64| self.consensus.now_ms().abs_diff(time_ms) > MISSED_MAX * every_ms;
+            let is_outdated = is_long_ago(last.map_or(head.time_ms, |last| last.time_ms));
+            let awaited_since_ms = last.map_or(head.time_ms.max(self.started_ms), |last| last.time_ms);
+            let is_silent = head.facts.is_none() || is_long_ago(awaited_since_ms);
+            Reporter { name, head, last, is_silent, is_outdated, every_ms }
         };
         Ok(registry.report_heads()?.into_iter().map(reporter).collect())
     }
