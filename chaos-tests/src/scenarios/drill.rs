@@ -24,8 +24,6 @@ const TOLERANCE: f64 = 0.1;
 /// What neither can see more closely: each notices the two ends of the gap only by its own pushes, the last before it and
 /// the first after it, and each of these may come one interval late; a third one is for the machine.
 const UNSEEN_PUSHES: u32 = 3;
-/// At the end of its load, the drill waits for its clients' last rest, and counts that as a gap of up to this length.
-const RESOLUTION: Duration = Duration::from_millis(250);
 const DRILL_WITHIN: Duration = Duration::from_secs(300);
 const PULLED_WITHIN: Duration = Duration::from_secs(20);
 const AT_ONCE: usize = 8;
@@ -122,7 +120,7 @@ fn compare(round: u32, report: &Value, pushes: &[Operation]) -> anyhow::Result<(
     let (first, last) = ends.first().zip(ends.last()).context("the client beside it pushed nothing")?;
     let seen = longest_gap(pushes, *first, *last);
     let intervals: Vec<Duration> = ends.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    let unseen = RESOLUTION + median(&intervals) * UNSEEN_PUSHES;
+    let unseen = median(&intervals) * UNSEEN_PUSHES;
     let seen_ms = seen.as_secs_f64() * 1_000.0;
     let allowed = (seen_ms * TOLERANCE).max(unseen.as_secs_f64() * 1_000.0);
     println!(

@@ -110,9 +110,8 @@ impl Rehearsal {
         }
     }
 
-    /// Ends the measurement.
+    /// Ends the count of requests.
     pub(super) fn close(&self) {
-        self.figures.lock().close(self.now());
         if let Some(requests) = &self.requests {
             requests.lock().close();
         }

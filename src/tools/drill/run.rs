@@ -99,10 +99,8 @@ async fn rehearse(order: &Order, observer: &Observer, rehearsal: &Arc<Rehearsal>
         error = load.broken() => Err(error),
         problems = under_load(order, observer, voters, rehearsal) => problems,
     }?;
-    if order.mode == Mode::ThroughUrl {
-        // No operation starts any more, so waiting for those that hang is not a gap.
-        rehearsal.figures.lock().close(rehearsal.now());
-    }
+    // No operation starts any more, so waiting for the last ones is not a gap.
+    rehearsal.figures.lock().close(rehearsal.now());
     load.end().await?;
     rehearsal.close();
     rehearsal.note("the load has ended; reading back every acknowledged push");
