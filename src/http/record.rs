@@ -573,6 +573,9 @@ impl MessageBody for ResponseBody {
     }
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        if let Some(unsent) = &mut self.unsent {
+            ready!(unsent.poll_turn(context));
+        }
         if self.rest.is_empty() {
             let polled = request_id::during(Some(self.id.clone()), || Pin::new(&mut self.body).poll_next(context));
             match ready!(polled) {
@@ -583,7 +586,7 @@ impl MessageBody for ResponseBody {
         let length = self.rest.len().min(PIECE_MAX);
         let piece = self.rest.split_to(length);
         if let Some(unsent) = &mut self.unsent {
-            unsent.adapt();
+            unsent.note_piece(length);
         }
         // actix-web asks for a piece when the socket has accepted the previous one.
         if let Some(in_flight) = &self.in_flight {

@@ -1,7 +1,8 @@
-//! Limits how many bytes of large responses wait in the kernel, whose memory counts towards the node's limit
-//! (ADR 0020).
+//! Divides a number of bytes among the large responses (ADR 0020). No more than its share of a response waits in the kernel,
+//! whose memory counts towards the node's limit, and no more is sent before other connections get their turn.
 
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::{Context, Poll};
 
 use actix_web::body::BodySize;
 
@@ -25,6 +26,8 @@ pub(super) struct UnsentShare {
     socket: Socket,
     /// The limit that the connection has now.
     limit_bytes: u32,
+    /// How many bytes were sent since the other connections last had their turn.
+    turn_bytes: usize,
 }
 
 impl UnsentShare {
@@ -34,11 +37,28 @@ impl UnsentShare {
             return None;
         }
         LARGE_RESPONSES.fetch_add(1, Ordering::Relaxed);
-        Some(Self { socket: socket.clone(), limit_bytes: 0 })
+        Some(Self { socket: socket.clone(), limit_bytes: 0, turn_bytes: 0 })
+    }
+
+    /// Lets the worker's other connections go first once the share is sent. tokio only does so after 128 writes, and
+    /// hundreds of fast clients would then keep a probe waiting for many seconds.
+    pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.turn_bytes <= self.limit_bytes as usize {
+            return Poll::Ready(());
+        }
+        self.turn_bytes = 0;
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Counts a piece that is about to be sent.
+    pub(super) fn note_piece(&mut self, bytes: usize) {
+        self.turn_bytes += bytes;
+        self.adapt();
     }
 
     /// Adapts the limit of the connection to the number of large responses.
-    pub(super) fn adapt(&mut self) {
+    fn adapt(&mut self) {
         // Rounded up to a power of two, so that the limit seldom changes.
         let responses = LARGE_RESPONSES.load(Ordering::Relaxed).next_power_of_two();
         let share = (UNSENT_MAX_BYTES / responses).max(UNSENT_MIN_BYTES);

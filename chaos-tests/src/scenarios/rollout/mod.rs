@@ -2,6 +2,7 @@
 
 mod machine;
 mod pods;
+mod probes;
 mod registry;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use crate::originals::Originals;
 use crate::tools;
 use crate::workload::random;
 use machine::{Credentials, Machine, Target};
+use probes::{FAILURE_THRESHOLD, Probes};
 use registry::Deployed;
 
 /// The most memory that a node may use, in MiB.
@@ -201,10 +203,12 @@ impl Rollouts {
     ) -> anyhow::Result<Vec<String>> {
         let machines = self.machines(credentials, addresses)?;
         let before = (pods::requests(&self.kubernetes)?, self.deployed.upstream_requests().await?);
+        let probes = Probes::start(self.deployed.cluster.node(0).url.clone(), self.deployed.authority.clone());
         let began = Instant::now();
         let pull = |machine: Machine| machine.pull(image.clone());
         let pulls = machines.into_iter().map(pull).collect::<JoinSet<_>>().join_all().await;
         let took = began.elapsed();
+        let probed = probes.end().await?;
         let to_api_server = pods::requests(&self.kubernetes)? - before.0;
         let to_upstream = self.deployed.upstream_requests().await? - before.1;
         let nodes = self.deployed.cluster.nodes();
@@ -213,8 +217,9 @@ impl Rollouts {
         let failed = pulls.iter().filter(|pull| pull.is_err()).count();
         println!(
             "{title}: {failed} of {} pulls failed, {took:.1?}, slowest login {login:.1?}, {to_api_server} requests to the API \
-             server, {to_upstream} to the upstream, peak memory {mib} MiB",
-            pulls.len()
+             server, {to_upstream} to the upstream, peak memory {mib} MiB, slowest probe {:.1?}",
+            pulls.len(),
+            probed.slowest
         );
         print_failures(&pulls);
         // A node remembers answers for 30 seconds.
@@ -223,6 +228,7 @@ impl Rollouts {
         let promises = [
             (failed == 0, format!("{failed} pulls failed")),
             (login <= LOGIN_LIMIT, format!("a login took more than {LOGIN_LIMIT:?}")),
+            (probed.most_failures_in_a_row < FAILURE_THRESHOLD, "a kubelet would have restarted the node".to_owned()),
             (to_api_server >= accounts || failed > 0, "the requests to the API server are not counted".to_owned()),
             (to_api_server <= api_max, format!("more than {api_max} requests to the API server")),
             (
