@@ -180,7 +180,8 @@ pub(crate) fn copies(name: &str, Blobs { missing, nowhere, compared, .. }: Blobs
     let mut remedy = format!("It copies them by itself if its disk has room. {WAIT}");
     if nowhere > 0 {
         message += &format!(", and no reachable node has {nowhere} of them");
-        remedy = "Bring back the unreachable nodes, or push the images again. Its log lists the blobs".to_owned();
+        remedy = "Bring back any unreachable nodes, run `flotilla import --repair` with a backup, or push the images again. \
+                  Its log lists the blobs".to_owned();
     }
     Some(Problem::new(ProblemKind::CopiesMissing, name, message, remedy).degrading())
 }
